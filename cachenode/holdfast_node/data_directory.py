@@ -1,7 +1,8 @@
 """The data directory: which node it belongs to, and that only one process uses it.
 
     LOCK             locked with flock while the process runs; contains its pid
-    node.json        cluster, node, incarnation, the initial shards, and whether their replicas were created
+    node.json        cluster, node, incarnation, the initial shards, whether their replicas were created;
+                     the format, which is the stored feature level + 1
     members.json     the incarnation of each other node, as first met
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint
@@ -13,8 +14,8 @@ Invariants:
 - The incarnation of a peer is on disk here before any of its messages counts. A node that lost its disk is
   another node (docs/design/replication.md#replicas-and-connections).
 
-Writes go file, fsync, rename, directory fsync, on the calling thread. They happen only at the first start and
-at the first contact with a node.
+Only the owner can read the directory. Writes go file, fsync, rename, directory fsync, on the calling thread.
+They happen only at the first start, at the first contact with a node, and when an upgrade is finalized.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ from typing import Any, NamedTuple, Self
 
 from holdfast.shardmap import ShardMap
 
+from holdfast_node.feature_levels import FIRST_INCARNATION, LEVEL_MAX
+
 log = logging.getLogger(__name__)
 
 LOCK = "LOCK"
@@ -39,6 +42,7 @@ MEMBERS = "members.json"
 METADATA = "cluster.news"
 CONFIGURED = "configured.json"
 FORMAT = 1
+"""Of members.json, and of node.json at feature level 0."""
 _TEMPORARY = ".new"
 RESTORE_OR_RESET = (
     "restore it from a backup of this directory. If there is none, `holdfast node reset` sets the directory"
@@ -110,9 +114,43 @@ class DataDirectory:
 
     def replicas_made(self, wal_id: str) -> None:
         """Records that the creation of all first replicas is on disk. No message may be sent before."""
-        document = {**self._document, "replicas": True, "wal": wal_id}
-        _write_durably(self.path / NODE, document)
-        self._document = document
+        self._update(replicas=True, wal=wal_id)
+
+    def _update(self, **changes: Any) -> None:
+        document = {**self._document, **changes}
+        if document != self._document:
+            _write_durably(self.path / NODE, document)
+            self._document = document
+
+    @property
+    def stored_level(self) -> int:
+        """The feature level below which programs refuse this directory."""
+        return int(self._document["format"]) - FORMAT
+
+    @property
+    def active_level(self) -> int:
+        """The active feature level of the cluster, as far as this node knows."""
+        return int(self._document.get("active_level", 0))
+
+    @property
+    def cluster_incarnation(self) -> int:
+        """0: the cluster is new, and this node has not heard from its placement group yet."""
+        return int(self._document.get("cluster_incarnation", FIRST_INCARNATION))
+
+    def store_level(self, level: int) -> None:
+        """Raises `stored_level` durably. If the disk refuses, it logs why and the level stays."""
+        try:
+            self._update(format=FORMAT + max(level, self.stored_level))
+        except OSError as problem:
+            log.warning("node.level_not_stored level=%d: %s", level, problem)
+
+    def record_cluster(self, level: int, incarnation: int) -> None:
+        """Stores the cluster's active feature level and its incarnation durably. Raises OSError."""
+        if self.cluster_incarnation:  # otherwise the level is only a guess
+            level = max(level, self.active_level)  # a deposed placement leader sends old metadata
+        if (level, incarnation) != (self.active_level, self.cluster_incarnation):
+            stored = max(level, self.stored_level)
+            self._update(format=FORMAT + stored, active_level=level, cluster_incarnation=incarnation)
 
     @staticmethod
     def peek(path: Path) -> Identity | None:
@@ -143,6 +181,7 @@ class DataDirectory:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
         temporary = self.path / (name + _TEMPORARY)
         try:
+            temporary.touch(mode=0o600)
             temporary.write_bytes(data)
         except OSError:
             temporary.unlink(missing_ok=True)
@@ -167,8 +206,9 @@ class DataDirectory:
 
     @classmethod
     def open(
-        cls, path: Path, *, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int = 0
-    ) -> DataDirectory:
+        cls, path: Path, *, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int = 0,
+        level: int = 0,
+    ) -> DataDirectory:  # fmt: skip
         """Locks the directory and checks that it belongs to this node of this cluster.
 
         Args:
@@ -178,20 +218,23 @@ class DataDirectory:
             shape: the shards it names, see `shape_of`; must equal those of the first start.
             init: turn an empty directory into a new node.
             incarnation: of a new node; 0: a random one is made.
+            level: the feature level of a new node.
 
         Raises:
             DirectoryRefusedError: it cannot be used.
         """
         try:
             if init:
-                path.mkdir(parents=True, exist_ok=True)
+                path.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock = _take_lock(path)
         except OSError as problem:
             raise DirectoryRefusedError(
                 f"data directory {path} cannot be used: {problem.strerror or problem}{_remedy(path, problem)}"
             ) from None
         try:
-            document = _identify(path, cluster_id, node, shape, init, incarnation)
+            document = _read(path / NODE) or _make(path, cluster_id, node, shape, init, incarnation, level)
+            _check_identity(path, document, cluster_id, node, shape)
+            _keep_private(path)
             members = _read_members(path)
         except BaseException:
             os.close(lock)
@@ -260,7 +303,7 @@ def _remedy(path: Path, problem: OSError) -> str:
 
 
 def _take_lock(path: Path) -> int:
-    lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -284,12 +327,21 @@ def _identity(document: dict[str, Any]) -> Identity:
     return Identity(document["cluster_id"], document["node"], int(document["incarnation"], 16))
 
 
-def _identify(
-    path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int
-) -> dict[str, Any]:
-    document = _read(path / NODE)
-    if document is None:
-        return _make(path, cluster_id, node, shape, init, incarnation)
+def _keep_private(path: Path) -> None:
+    """Takes all access to the directory from other users."""
+    mode = path.stat().st_mode
+    try:
+        if mode & 0o077:
+            path.chmod(mode & 0o7700)
+    except OSError as problem:  # for example the root of a volume, which belongs to another user
+        log.warning(
+            "node.directory_shared: other users can list %s (%s): chmod 700 it", path, problem.strerror
+        )
+
+
+def _check_identity(
+    path: Path, document: dict[str, Any], cluster_id: str, node: int, shape: list[Any]
+) -> None:
     try:
         identity = _identity(document)
         first_shape = document["shape"]
@@ -310,7 +362,6 @@ def _identify(
             f"data directory {path} was created for other shards than the configuration describes. The"
             " namespaces, splits and node ids in the configuration must stay as they were at the first start"
         )
-    return document
 
 
 def refuse_strangers(path: Path) -> None:
@@ -328,7 +379,7 @@ def new_incarnation() -> int:
 
 
 def _make(
-    path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int
+    path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int, level: int
 ) -> dict[str, Any]:
     if not init:
         raise DirectoryRefusedError(
@@ -337,7 +388,8 @@ def _make(
         )
     refuse_strangers(path)
     document = {
-        "format": FORMAT,
+        "format": FORMAT + level,
+        **({"active_level": level, "cluster_incarnation": 0} if level else {}),
         "cluster_id": cluster_id,
         "node": node,
         "incarnation": f"{incarnation or new_incarnation():016x}",
@@ -370,7 +422,7 @@ def _read(file: Path) -> dict[str, Any] | None:
         ) from None
     except ValueError:
         raise DirectoryRefusedError(f"{file} is damaged: {RESTORE_OR_RESET}") from None
-    if not isinstance(document, dict) or document.get("format") != FORMAT:
+    if not isinstance(document, dict) or document.get("format") not in range(FORMAT, FORMAT + LEVEL_MAX + 1):
         raise DirectoryRefusedError(
             f"{file} has a format that this version cannot read: start the version that wrote it"
         )
@@ -380,6 +432,7 @@ def _read(file: Path) -> dict[str, Any] | None:
 def _write_durably(file: Path, document: dict[str, Any]) -> None:
     temporary = file.with_name(file.name + _TEMPORARY)
     try:
+        temporary.touch(mode=0o600)
         with temporary.open("w", encoding="utf-8") as out:
             json.dump(document, out, indent=1)
             out.write("\n")

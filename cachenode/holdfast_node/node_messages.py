@@ -50,6 +50,7 @@ class ReplicaReport(NamedTuple):
     middle: bytes = b""
     middle_by_load: bytes = b""
     hot_key: bytes = b""
+    level: int = 0
 
 
 class CopyReport(NamedTuple):
@@ -72,6 +73,8 @@ class Report(NamedTuple):
     copies: tuple[CopyReport, ...] = ()
     busy_percent: int = 0
     disk_full: bool = False
+    program_level: int = 0
+    stored_level: int = 0
 
 
 class SealOrder(NamedTuple):
@@ -143,13 +146,20 @@ class CreateOrder(NamedTuple):
     units: Units | None = None
 
 
+class StoreLevelOrder(NamedTuple):
+    """Store a feature level in the data directory, so that older programs refuse to open it."""
+
+    level: int
+
+
 class NodeMetadata(NamedTuple):
-    """A node of the cluster."""
+    """A node of the cluster. peer_port 0: the default."""
 
     id: int
     address: str
     http: str
     zone: str
+    peer_port: int = 0
 
 
 class NamespaceMetadata(NamedTuple):
@@ -170,6 +180,8 @@ class ClusterMetadata(NamedTuple):
         placement: ids of the nodes with a replica of the placement group.
         namespaces: with the policies of their shards.
         placement_group: id of the placement group; 0: unknown.
+        level: the active feature level.
+        incarnation: of the cluster; 0 at level 0.
     """
 
     map: ShardMap
@@ -177,6 +189,8 @@ class ClusterMetadata(NamedTuple):
     placement: tuple[int, ...]
     namespaces: tuple[NamespaceMetadata, ...] = ()
     placement_group: int = 0
+    level: int = 0
+    incarnation: int = 0
 
 
 Order = (
@@ -189,6 +203,7 @@ Order = (
     | DropCopyOrder
     | TransferOrder
     | CreateOrder
+    | StoreLevelOrder
 )
 NodeMessage = Report | Order | ClusterMetadata
 
@@ -231,6 +246,8 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             copies=(pb.CopyReport(**copy._asdict()) for copy in message.copies),
             busy_percent=message.busy_percent,
             disk_full=message.disk_full,
+            program_level=message.program_level,
+            stored_level=message.stored_level,
         )
         return pb.NodeMessage(report=report)
     if isinstance(message, ClusterMetadata):
@@ -240,6 +257,8 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             placement=message.placement,
             namespaces=(pb.NamespaceMetadata(**space._asdict()) for space in message.namespaces),
             placement_group=message.placement_group,
+            level=message.level,
+            incarnation=message.incarnation,
         )
         return pb.NodeMessage(cluster_metadata=metadata)
     return pb.NodeMessage(order=_order(message))
@@ -269,7 +288,7 @@ def _order(order: Order) -> pb.Order:  # noqa: PLR0911 - one case an order
             namespace=order.namespace, target=_target(order.target), units=_units(order.units)
         )
         return pb.Order(create=create)
-    fields: dict[str, Any] = {_GROUP_ORDERS[type(order)]: order.group}
+    fields: dict[str, Any] = {_ORDERS_OF_ONE_NUMBER[type(order)]: order[0]}
     return pb.Order(**fields)
 
 
@@ -341,6 +360,8 @@ def _read_report(message: pb.Report) -> Report:
         tuple(_same(CopyReport, copy) for copy in message.copies),
         message.busy_percent,
         message.disk_full,
+        message.program_level,
+        message.stored_level,
     )
 
 
@@ -366,17 +387,18 @@ def _read_order(message: pb.Order) -> Order:  # noqa: PLR0911 - one case an orde
     if act == "create":
         create = message.create
         return CreateOrder(create.namespace, _read_target(create.target), _read_units(create))
-    for kind, name in _GROUP_ORDERS.items():
+    for kind, name in _ORDERS_OF_ONE_NUMBER.items():
         if act == name:
             made: Order = kind(getattr(message, name))
             return made
     raise ValueError("an order without a known act")
 
 
-_GROUP_ORDERS: dict[type[Any], str] = {
+_ORDERS_OF_ONE_NUMBER: dict[type[Any], str] = {
     SnapshotOrder: "snapshot",
     RetireOrder: "retire",
     DropCopyOrder: "drop_copy",
+    StoreLevelOrder: "store_level",
 }
 
 
@@ -398,5 +420,6 @@ def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
     nodes = tuple(_same(NodeMetadata, node) for node in message.nodes)
     spaces = tuple(_same(NamespaceMetadata, space) for space in message.namespaces)
     return ClusterMetadata(
-        map_of(message.map), nodes, tuple(message.placement), spaces, message.placement_group
-    )
+        map_of(message.map), nodes, tuple(message.placement), spaces, message.placement_group, message.level,
+        message.incarnation,
+    )  # fmt: skip

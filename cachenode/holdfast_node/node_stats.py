@@ -21,10 +21,11 @@ from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
 from holdfast_node.config import Config
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
-from holdfast_node.rpc.placement.service import NodeView
+from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardFigures
@@ -68,6 +69,7 @@ class NodeStats:
             pid=os.getpid(),
             version=self._version,
             clock_offset_ms=offsets[config.node],
+            program_level=LEVEL_MAX,
         )
 
     def _other(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
@@ -83,6 +85,7 @@ class NodeStats:
             pid=hello.pid if hello is not None and is_up else 0,
             version=hello.version if hello is not None else "",
             clock_offset_ms=offsets.get(node, 0),
+            program_level=hello.program_level if hello is not None else None,
         )
 
     async def transfer(self, group: int, to_node: int | None, timeout_s: float) -> int:

@@ -52,6 +52,7 @@ from holdfast_node.data_directory import (
     SecondProcessError,
     shape_of,
 )
+from holdfast_node.feature_levels import FIRST_INCARNATION, LEVEL_MAX
 from holdfast_node.limits import PEER_PORT_ABOVE
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.http import HttpServer, Page, PortInUseError
@@ -167,6 +168,7 @@ async def _started(
             shape=[] if config.join else shape_of(first_map(config)),
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
+            level=joined.news.level if joined is not None else config.initial_level,
         )
     )
     if joined is not None:
@@ -253,9 +255,10 @@ class Server:
             directory.identity.incarnation,
             self._driver,
             self._clock,
-            initial_cluster.of_config(config),
+            initial_cluster.of_config(config, directory.active_level, self._clock.wall_ms() * 1000),
             saved_metadata=saved_metadata,
             figures=self._figures,
+            levels=directory,
         )
         self._follow_moves(moves)
         self._node = NodeStats(config, installed_version(), self._driver, self._transport, self._core)
@@ -269,6 +272,8 @@ class Server:
             wall_ms=self._clock.wall_ms,
             address_of=self._core.addresses.address,
             is_connected=self._driver.is_connected,
+            feature_level=directory.active_level,
+            incarnation=directory.cluster_incarnation,
         )
         self._forwarder = Forwarder()
         self._cache = CacheService(self._served, self._forwarder)
@@ -277,13 +282,15 @@ class Server:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
         self._core.addresses.correct(moves)
         self._core.addresses.serve_at(self.config.node, self.config.advertise)
-        self.set_peers(self._core.addresses.peers_of(self.config.node))
+        self._core.addresses.peer_ports.update((n.id, n.peer_port) for n in self.config.nodes if n.peer_port)
+        self.peers_changed()
         self._address_updates = AddressUpdates(
             self.config,
             self._directory.identity.incarnation,
             self._core.addresses,
             is_connected=self._driver.is_connected,
             moved=self.peer_moved,
+            level=lambda: self._served.feature_level,
         )
 
     def _make_driver(
@@ -326,17 +333,19 @@ class Server:
             zone=config.zone,
             boot=self._clock.wall_ms() << 20 | random.getrandbits(20),
             address=config.advertise,
-            peer_address=peer_address(config.advertise),
+            peer_address=peer_address(config.advertise, config.advertised_peer_port),
+            program_level=LEVEL_MAX,
         )
         return TcpTransport(hello, directory, self, loop=self._loop, clock=self._clock)
 
     # ---- tcp.PeerListener -------------------------------------------------------------
 
-    def peer_moved(self, node: int, address: str) -> None:
+    def peer_moved(self, node: int, address: str, peer_address: str = "") -> None:
         """Handles a new address of a peer, reported by the peer itself or by a node connected to it."""
         if self._core.addresses.move(node, address):
             log.info("node.peer_moved node=%d address=%s", node, address)
-            self.set_peers(self._core.addresses.peers_of(self.config.node))
+        self._core.addresses.set_peer_address(node, peer_address)
+        self.peers_changed()
 
     def identity_taken(self, why: str) -> None:
         """Ends this process, because another one keeps the node's identity."""
@@ -353,8 +362,8 @@ class Server:
         self.displaced = self.displaced or OutdatedError(node, address, self.config.data_dir)
         self._stopping.set()
 
-    def set_peers(self, addresses: Mapping[int, str]) -> None:
-        self._transport.set_peers({node: peer_address(address) for node, address in addresses.items()})
+    def peers_changed(self) -> None:
+        self._transport.set_peers(self._core.addresses.peer_addresses())
 
     async def open_replicas(self) -> None:
         """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
@@ -397,7 +406,10 @@ class Server:
 
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
         """Stores the metadata, and which configured addresses the cluster knows."""
+        incarnation = metadata.incarnation or FIRST_INCARNATION
+        self._served.set_cluster(metadata.level, incarnation)
         try:
+            self._directory.record_cluster(metadata.level, incarnation)
             self._directory.save_metadata(node_messages.encode(metadata))
             self._directory.save_published_addresses(
                 {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
@@ -442,13 +454,14 @@ class Server:
         self._is_open = True
 
     async def _open_peer_port(self) -> None:
-        address = peer_address(self.config.address)
+        address = peer_address(self.config.address, self.config.peer_port)
         self._stack.push_async_callback(self._transport.close)
         try:
             await self._transport.listen(*split_address("address", address))
         except OSError as problem:
             raise PortInUseError(
-                f"cannot listen on {address}, the gRPC port + {PEER_PORT_ABOVE}, for other nodes: {problem}"
+                f"cannot listen on {address} for other nodes: {problem}. The default of `peer_port` is the"
+                f" gRPC port + {PEER_PORT_ABOVE}"
             ) from None
 
     def _show_pages(self) -> None:

@@ -73,8 +73,11 @@ class WatchSubscriptions:
         finalizer.atexit = False
         self._watches[watch] = finalizer
         cluster = self._session.token.cluster_id
-        if watch.drop_foreign(cluster) and not watch.or_snapshot:
-            message = f"`from_` is of another cluster than {cluster!r}: start a new watch, or use or_snapshot"
+        if watch.drop_foreign(cluster, self._session.token.incarnation) and not watch.or_snapshot:
+            message = (
+                f"`from_` is of another cluster than {cluster!r}, or older than its creation: start a new"
+                " watch, or use or_snapshot"
+            )
             watch.fail(error(Reason.COMPACTED, message))
             return
         self._create_parts(watch, None, 0)
@@ -149,8 +152,11 @@ class WatchSubscriptions:
             return
         point = None
         if response.HasField("point"):
-            found = response.point
-            point = WatchPoint(found.group, found.revision, cluster_id=self._session.token.cluster_id)
+            found, token = response.point, self._session.token
+            incarnation = found.incarnation or token.incarnation
+            point = WatchPoint(found.group, found.revision, b"", b"", token.cluster_id, incarnation)
+            if part.point is not None and part.point.incarnation not in (0, incarnation):
+                part.point = None  # the node has sent a snapshot: the cluster was created again
         if response.events or point is not None or response.caught_up:
             part.attempts = part.tried = 0
             watch.feed(part, wire.watch_events(response), point, caught_up=response.caught_up)

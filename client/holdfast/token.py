@@ -42,14 +42,29 @@ class Standing(Enum):
     SUPERSEDED = "superseded"  # a later group serves the key: answer WRONG_SHARD, never a value
 
 
+def other_origin(cluster_id: str, incarnation: int, own_id: str, own_incarnation: int) -> str:
+    """Describes where a token or watch point comes from, unless it fits this cluster: then ''.
+
+    What either side does not know ('' or 0) fits.
+    """
+    if cluster_id and own_id and cluster_id != own_id:
+        return f"cluster {cluster_id!r}, this is {own_id!r}"
+    if incarnation and own_incarnation and incarnation != own_incarnation:
+        return f"incarnation {incarnation} of the cluster, which was created again as {own_incarnation}"
+    return ""
+
+
 class Token:
     """What a session has seen. Entries are added or raised, never removed."""
 
-    __slots__ = ("_ends", "_entries", "_starts", "cluster_id")
+    __slots__ = ("_ends", "_entries", "_starts", "cluster_id", "incarnation")
 
-    def __init__(self, cluster_id: str = "", entries: Iterable[TokenEntry] = ()) -> None:
+    def __init__(
+        self, cluster_id: str = "", entries: Iterable[TokenEntry] = (), incarnation: int = 0
+    ) -> None:
         """Raises BadTokenError for more than ENTRIES_MAX entries or an invalid entry."""
         self.cluster_id = cluster_id
+        self.incarnation = incarnation
         self._entries: list[TokenEntry] = []
         self._starts: list[bytes] = []
         self._ends: list[bytes] = []
@@ -81,17 +96,17 @@ class Token:
         """Adds all entries of `other`. Returns False and changes nothing if there is no room for all of them.
 
         Raises:
-            BadTokenError: the tokens belong to different clusters.
+            BadTokenError: the tokens belong to different clusters or incarnations.
         """
-        if other.cluster_id and self.cluster_id and other.cluster_id != self.cluster_id:
-            message = f"the token is of cluster {other.cluster_id!r}, this session of {self.cluster_id!r}"
-            raise BadTokenError(message)
+        if origin := other_origin(other.cluster_id, other.incarnation, self.cluster_id, self.incarnation):
+            raise BadTokenError(f"the token is of {origin}")
         before = list(self._entries)
         for entry in other._entries:
             if not self.raise_to(entry):
                 self._replace(before)
                 return False
         self.cluster_id = self.cluster_id or other.cluster_id
+        self.incarnation = self.incarnation or other.incarnation
         return True
 
     def covers(self, other: Token) -> bool:
@@ -163,7 +178,8 @@ class Token:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Token):
             return NotImplemented
-        return self.cluster_id == other.cluster_id and self._entries == other._entries
+        is_same_cluster = self.cluster_id == other.cluster_id and self.incarnation == other.incarnation
+        return is_same_cluster and self._entries == other._entries
 
     __hash__ = None  # type: ignore[assignment]  # mutable
 

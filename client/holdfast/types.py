@@ -208,6 +208,7 @@ class WatchPoint(NamedTuple):
         start: first watched key (place, in a hashed namespace), so that a watch can resume after a split.
         end: end of the watched keys, exclusive. start and end both empty: unknown.
         cluster_id: the cluster that counted the revision; empty if unknown.
+        incarnation: of that cluster, which changes when it is created again; 0 if unknown.
     """
 
     group: int
@@ -215,6 +216,7 @@ class WatchPoint(NamedTuple):
     start: bytes = b""
     end: bytes = b""
     cluster_id: str = ""
+    incarnation: int = 0
 
 
 class Event(NamedTuple):

@@ -36,6 +36,7 @@ from holdfast._process import fork_guard
 from holdfast._process.home_loop import HomeLoop, running_loop
 from holdfast.errors import HoldfastError, InvalidTypeError, Reason
 from holdfast.keys import KeyRange
+from holdfast.token import other_origin
 from holdfast.types import Event, EventKind, Mark, MarkKind, WatchPoint
 from holdfast.units import ORDERED
 
@@ -112,7 +113,7 @@ class WatchPart:
 
     def here(self, point: WatchPoint) -> WatchPoint:
         """The point with the keys of this part."""
-        return WatchPoint(point.group, point.revision, *self.keys, point.cluster_id)
+        return WatchPoint(point.group, point.revision, *self.keys, point.cluster_id, point.incarnation)
 
     def cut(self, keys: KeyRange) -> WatchPart:
         """Creates a part for some of the keys. It continues at this part's point."""
@@ -203,11 +204,13 @@ class Watch:
         same = [p for p in self._given if p.group == group]
         return max(covering or bare, key=_order, default=None) or min(same, key=_order, default=None)
 
-    def drop_foreign(self, cluster_id: str) -> bool:
-        """Drops the caller's points of other clusters, whose revisions mean nothing here. True if there
-        were any.
+    def drop_foreign(self, cluster_id: str, incarnation: int = 0) -> bool:
+        """Drops the caller's points of other clusters and incarnations, whose revisions mean nothing here.
+        True if there were any.
         """
-        own = tuple(point for point in self._given if point.cluster_id in {"", cluster_id})
+        own = tuple(
+            p for p in self._given if not other_origin(p.cluster_id, p.incarnation, cluster_id, incarnation)
+        )
         dropped, self._given = len(own) < len(self._given), own
         return dropped
 

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
+from holdfast_node import node_messages
+from holdfast_node.data_directory import DataDirectory
 
 from tests.integration.direct import Node
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified
@@ -80,6 +82,31 @@ def test_nodes_can_exchange_their_addresses(cluster: ProcessCluster, order: tupl
         move(node, places)
     cluster.start()
     follows(cluster)
+
+    def is_published() -> bool:
+        known = DataDirectory.peek_metadata(cluster.home / "node-1" / "data")
+        return [n.address for n in node_messages.decode(known).nodes] == cluster.endpoints.split(",")
+
+    eventually(is_published, "the placement group has the new addresses")
+
+
+@pytest.mark.parametrize("number", [1, 3])
+def test_a_peer_port_is_found_by_old_and_new_nodes(cluster: ProcessCluster, number: int) -> None:
+    """Only the node's own configuration has it. A node that joins has one too."""
+    moved, (port, other) = cluster.nodes[number], free_ports(2)
+    moved.stop()
+    moved.config.write_text(f"peer_port = {port}\n{moved.config.read_text()}")
+    moved.start()
+    follows(cluster)
+    cluster.environment["HOLDFAST_PEER_PORT"] = str(other)
+    joined = cluster.join(through=2)
+
+    def ports_of_connected() -> set[int]:
+        with Node(joined.address) as node:
+            nodes = node.placement.ListNodes(pb.ListNodesRequest(), timeout=5).nodes
+        return {found.peer_port for found in nodes if found.state == pb.Node.STATE_UP}
+
+    eventually(lambda: ports_of_connected() == {0, port, other}, "all are connected")
 
 
 @pytest.mark.parametrize("hub", [1, 2, 3])

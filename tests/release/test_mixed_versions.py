@@ -13,9 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
+import holdfast
 import pytest
 from holdfast.v1 import placement_pb2 as pb
 
+from tests.integration.command_line import Holdfast
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import NodeProcess, eventually, verified
 from tests.release.record import checkout
@@ -86,3 +88,55 @@ def test_nodes_of_two_versions_replicate_the_same_state(
                 verified(cluster)
     finally:
         placement.close()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
+    cluster: StoredCluster, released: dict[str, str]
+) -> None:
+    """A refused finalization leaves the way back open. Tokens of the release stay valid afterwards."""
+    today, one, last = cluster.environment, cluster.nodes[1], cluster.nodes[max(cluster.nodes)]
+    command = Holdfast(one.address)
+
+    def restart(node: NodeProcess, environment: dict[str, str]) -> None:
+        node.stop()
+        cluster.environment = environment
+        cluster.start()
+
+    def refusal() -> str:
+        done = command("cluster", "upgrade", "--finalize")
+        assert done.status == 3, done
+        return done.err
+
+    cluster.environment = released
+    cluster.start()
+    with holdfast.connect_blocking(cluster.endpoints) as client:
+        client.put("before", "the upgrade")
+        token = client.token
+    restart(one, today)  # the placement leader still runs the release
+    assert [node["program_level"] for node in command.json("cluster", "upgrade")["nodes"]][:2] == [1, 0]
+    assert "does not know level 1" in refusal()
+
+    for node in list(cluster.nodes.values())[1:]:
+        restart(node, today)
+    last.stop()
+    assert f"node {last.number} ({last.address}) is down" in refusal()
+    restart(one, released)
+    for node in (one, last):
+        restart(node, today)
+
+    eventually(lambda: not command.json("cluster", "upgrade")["waits_for"], "all nodes report")
+    assert command.json("cluster", "upgrade", "--finalize")["changed"]
+    assert not command.json("cluster", "upgrade", "--finalize")["changed"]
+    eventually(lambda: not command.json("cluster", "upgrade")["groups_behind"], "all shards have the level")
+
+    last.stop()
+    cluster.environment = released
+    last.start()
+    assert last.reap() == 1
+    assert "format" in last.log().splitlines()[-1]
+    restart(one, today)
+    with holdfast.connect_blocking(cluster.endpoints, session=token, level=holdfast.Level.SESSION) as client:
+        assert client.get("before").value == b"the upgrade"
+    verified(cluster)

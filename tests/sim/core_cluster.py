@@ -31,7 +31,7 @@ from holdfast_raft.simulation import SimClock
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.wal.wal import Wal
 
-from tests.sim.cluster import SimNode
+from tests.sim.cluster import SimNode, StoredLevel
 from tests.sim.lineage import LineageBook
 from tests.sim.lineage_oracle import LineageOracle
 from tests.sim.shards import ShardCluster, SimShard, WatchedWal
@@ -103,6 +103,7 @@ class CoreNode(SimNode):
             cluster.beginning,
             saved_metadata=self._news[-1] if self._news else None,
             figures=NoLoad(),
+            levels=StoredLevel(),
         )
         core.sim = self
         if self.creates:
@@ -118,7 +119,7 @@ class CoreNode(SimNode):
     def save_metadata(self, metadata: ClusterMetadata) -> None:
         self._news.append(metadata)
 
-    def set_peers(self, addresses: dict[int, str]) -> None: ...
+    def peers_changed(self) -> None: ...
 
     def lose_power(self) -> None:
         """The metadata that was saved last may not be on disk."""

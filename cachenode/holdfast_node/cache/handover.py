@@ -1,8 +1,8 @@
 """Creates the state with which the targets of a plan start: a part of a sealed state, or several joined.
 
-A target continues where its source stopped: same revision, stamp, policy and session records. With several
-sources the greatest revision and stamp count. The deadlines of the other sources move by the difference, so
-that their keys and session records keep their remaining time.
+A target continues where its source stopped: same revision, stamp, feature level, policy and session records.
+With several sources the greatest revision, stamp and level count. The deadlines of the other sources move by
+the difference, so that their keys and session records keep their remaining time.
 
 The dicts of keys and session records are shared and copied on write. A hand-over therefore takes time for the
 number of buckets, sessions and events, not of keys.
@@ -24,7 +24,7 @@ from holdfast_node.cache.sessions import Sessions
 def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
     """The keys of [start, end) of group `source`, with their history."""
     part = Keyspace(space.policy)
-    part.revision, part.stamp_ms = space.revision, space.stamp_ms
+    part.revision, part.stamp_ms, part.level = space.revision, space.stamp_ms, space.level
     # If the hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
@@ -42,6 +42,7 @@ def joined(
     whole = Keyspace(policy)
     whole.revision = max(space.revision for space in spaces)
     whole.stamp_ms = max(space.stamp_ms for space in spaces)
+    whole.level = max(space.level for space in spaces)
     whole.hand = spaces[0].hand
     shifts = [whole.stamp_ms - space.stamp_ms for space in spaces]
     for space, shift_ms in zip(spaces, shifts, strict=True):

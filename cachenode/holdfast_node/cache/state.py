@@ -7,7 +7,8 @@ What an entry does:
 1. encoding/commands.py decodes it. Its stamp becomes the state's time.
 2. A batch of client operations is applied run by run. sessions.py recognises repeated writes; operations.py
    executes the others. overwrite.py and plain_puts.py do the same faster for plain puts.
-3. Entries that the leader proposes on its own expire keys, evict keys, record reads or set the policy.
+3. Entries that the leader proposes on its own expire keys, evict keys, record reads, set the policy or raise
+   the feature level.
 4. Seal, Abort and Unseal go to seal.py.
 
 Invariants:
@@ -107,6 +108,11 @@ class State:
     def policy(self) -> Policy:
         """The shard's policy."""
         return self._space.policy
+
+    @property
+    def level(self) -> int:
+        """The feature level by which entries are applied."""
+        return self._space.level
 
     @property
     def key_count(self) -> int:
@@ -267,6 +273,8 @@ class State:
                 space.expire(due)
         elif entry.kind == commands.EVICT:
             eviction.evict_entry(space, entry.keys_max)
+        elif entry.kind == commands.RAISE_LEVEL:
+            space.level = max(space.level, entry.level)
         else:
             assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
             space.policy = entry.policy

@@ -42,10 +42,10 @@ def check_loopback(key: str, address: str) -> None:
         )
 
 
-def peer_address(address: str) -> str:
-    """The address for other nodes that belongs to a validated gRPC address."""
+def peer_address(address: str, peer_port: int = 0) -> str:
+    """The address for other nodes that belongs to a validated gRPC address. peer_port 0: the default."""
     host, _, port = address.rpartition(":")
-    return f"{host}:{int(port) + PEER_PORT_ABOVE}"
+    return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
 
 
 def _is_loopback(host: str) -> bool:

@@ -38,6 +38,7 @@ class NodeEntry:
     address: str
     http: str
     zone: str
+    peer_port: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,10 +62,13 @@ class Config:
     weight: int
     address: str
     advertise: str
+    peer_port: int  # to listen on; 0: the default
+    advertised_peer_port: int
     http_address: str
     zone: str
     data_dir: Path
     init: bool
+    initial_level: int
     log_level: str
     log_format: str
     election_min_ms: int
@@ -107,10 +111,13 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         weight=top["weight"],
         address=top["address"] or own.address,
         advertise=top["advertise"] or own.address or top["address"],
+        peer_port=top["peer_port"] or own.peer_port,
+        advertised_peer_port=own.peer_port or top["peer_port"],
         http_address=top["http_address"] or own.http,
         zone=top["zone"] or own.zone,
         data_dir=Path(top["data_dir"]).expanduser(),
         init=top["init"],
+        initial_level=top["initial_level"],
         log_level=top["log_level"],
         log_format=top["log_format"],
         election_min_ms=raft["election_min_ms"],
@@ -272,6 +279,9 @@ def _check_whole(config: Config, problems: Problems) -> None:
     with problems:
         _check_http_address(config)
     with problems:
+        if peer_address(config.address, config.peer_port) == config.address:
+            raise ConfigError("peer_port", f"{config.peer_port} is also the gRPC port")
+    with problems:
         _check_timing(config)
     with problems:
         if config.wal_segment_bytes * 4 > config.wal_total_bytes_max:
@@ -287,7 +297,7 @@ def _check_http_address(config: Config) -> None:
     check_loopback("http_address", address)
     if address == config.address:
         raise ConfigError("http_address", f"{address} is also the gRPC address")
-    if address == peer_address(config.address):
+    if address == peer_address(config.address, config.peer_port):
         raise ConfigError("http_address", f"{address} is also where the other nodes reach this one")
 
 

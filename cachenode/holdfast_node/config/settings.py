@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
+from holdfast_node.feature_levels import LEVEL_MAX
+
 MIB = 1024 * 1024
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
@@ -60,8 +62,17 @@ SETTINGS: tuple[Setting, ...] = (
         "address",
         str,
         "",
-        "Listen address for gRPC, HOST:PORT. The other nodes connect to PORT + 10000. Default:"
+        "Listen address for gRPC, HOST:PORT; 0.0.0.0:PORT or [::]:PORT for all interfaces. Default:"
         " nodes[].address of this node.",
+    ),
+    Setting(
+        "peer_port",
+        int,
+        0,
+        "Port for the other nodes, on the host of `address`. Default: nodes[].peer_port of this node, or"
+        " the gRPC port + 10000.",
+        0,
+        65_535,
     ),
     Setting(
         "advertise",
@@ -75,6 +86,14 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     Setting("zone", str, "", "Failure domain of this node. Default: nodes[].zone of this node."),
     Setting("init", bool, False, "Whether to initialise an empty data directory as a new node."),
+    Setting(
+        "initial_level",
+        int,
+        LEVEL_MAX,
+        "Feature level of a new cluster; used only with `init`. Lower it to keep older releases usable.",
+        0,
+        LEVEL_MAX,
+    ),
     Setting("log_level", str, "info", "Minimum severity of log lines.", choices=LOG_LEVELS),
     Setting("log_format", str, "text", "Format of log lines.", choices=("text", "json")),
     Setting("raft.election_min_ms", int, 300, "Minimum election timeout.", 50, 60_000, unit="ms"),
@@ -103,6 +122,9 @@ SETTINGS: tuple[Setting, ...] = (
     Setting("nodes[].address", str, None, "Its gRPC address, HOST:PORT."),
     Setting(
         "nodes[].http", str, "", "Its HTTP address, HOST:PORT. Default: the address that the node reports."
+    ),
+    Setting(
+        "nodes[].peer_port", int, 0, "Its port for other nodes. Default: its gRPC port + 10000.", 0, 65_535
     ),
     Setting("nodes[].zone", str, "", "Its failure domain."),
     Setting("namespaces[].name", str, None, "Name, [a-z0-9._-], at most 64 characters."),

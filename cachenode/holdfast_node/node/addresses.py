@@ -15,6 +15,7 @@ Not here: whether a node is up (the transport knows), which shards it has (shard
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -22,7 +23,7 @@ from typing import NamedTuple
 from holdfast.shardmap import Replica, ShardMap
 
 from holdfast_node import node_messages
-from holdfast_node.config import Config, ConfigError, check_grpc_address
+from holdfast_node.config import Config, ConfigError, check_grpc_address, peer_address, split_address
 from holdfast_node.data_directory import DataDirectory
 from holdfast_node.node_messages import ClusterMetadata, NodeMetadata
 
@@ -51,6 +52,8 @@ class AddressBook:
         self._nodes = {node.id: node for node in nodes}
         self._moves: dict[int, Move] = {}
         self._own = (0, "")
+        self.peer_ports: dict[int, int] = {}
+        """By node: its peer port as configured here or reported by itself. Overrides the published one."""
         self.placement = tuple(placement)
         self.placement_group = placement_group
 
@@ -83,6 +86,17 @@ class AddressBook:
     def peers_of(self, node: int) -> dict[int, str]:
         """Addresses of all other nodes."""
         return {other.id: other.address for other in self.nodes() if other.id != node}
+
+    def peer_addresses(self) -> dict[int, str]:
+        """Where each node accepts other nodes."""
+        return {n.id: peer_address(n.address, self.peer_ports.get(n.id, n.peer_port)) for n in self.nodes()}
+
+    def set_peer_address(self, node: int, address: str) -> None:
+        """Sets the peer address that a node reported for itself. Only its port counts."""
+        with contextlib.suppress(ConfigError):
+            _, port = split_address("peer_address", address)
+            if node in self._nodes:
+                self.peer_ports[node] = 0 if address == peer_address(self.address(node)) else port
 
     def corrected(self, shard_map: ShardMap) -> ShardMap:
         """The published map, with the addresses that the placement group does not know yet."""

@@ -29,8 +29,11 @@ class InitialCluster:
     bootstrap: Bootstrap | None
 
 
-def of_config(config: Config) -> InitialCluster:
-    """The initial cluster of a configuration; empty for a node that joins."""
+def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCluster:
+    """The initial cluster of a configuration; empty for a node that joins.
+
+    level, incarnation: what the cluster starts with if this node is the first to lead the placement group.
+    """
     if config.join:
         return InitialCluster(ClusterMetadata(ShardMap(0, ()), (), ()), None)
     nodes = tuple(NodeMetadata(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes)
@@ -41,7 +44,8 @@ def of_config(config: Config) -> InitialCluster:
         for entry in config.namespaces
     )
     metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
-    return InitialCluster(metadata, bootstrap(config))
+    first = bootstrap(config)._replace(level=level, incarnation=incarnation if level else 0)
+    return InitialCluster(metadata, first)
 
 
 def bootstrap(config: Config) -> Bootstrap:

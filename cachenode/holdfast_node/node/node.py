@@ -33,7 +33,7 @@ from holdfast_node.cache.state import State
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.local_replicas import LocalReplicas
-from holdfast_node.node.placement_agent import Figures, PlacementAgent
+from holdfast_node.node.placement_agent import Figures, LevelStore, PlacementAgent
 from holdfast_node.node.placement_succession import Succession
 from holdfast_node.node.replica import LocalReplica, ReplicaState
 from holdfast_node.node.shard_routing import Routing
@@ -56,8 +56,8 @@ class NodeProcess(Protocol):
         """Stores the metadata for the next start. It may be lost: it is a hint."""
         ...
 
-    def set_peers(self, addresses: dict[int, str]) -> None:
-        """Gives the transport the addresses of all other nodes."""
+    def peers_changed(self) -> None:
+        """The address book may have other nodes or addresses."""
         ...
 
 
@@ -78,6 +78,7 @@ class NodeCore:
         *,
         saved_metadata: ClusterMetadata | None,
         figures: Figures,
+        levels: LevelStore,
     ) -> None:
         """Makes no replica yet.
 
@@ -90,6 +91,7 @@ class NodeCore:
             initial: the cluster as configuration describes its first start.
             saved_metadata: what `process.save_metadata` stored last; None: nothing yet.
             figures: the node's load.
+            levels: its data directory.
         """
         self.node = node
         self.driver = driver
@@ -106,9 +108,10 @@ class NodeCore:
         # makes the leader send the metadata.
         self.epoch = 0
         self._knows_policies = False
+        self._level = known.level  # may be outdated, which is safe: it only rises
         self.local_replicas = LocalReplicas(node, driver, self.addresses, self)
         self.agent = PlacementAgent(
-            node, incarnation, driver, self.local_replicas, clock, figures, self.addresses, self
+            node, incarnation, driver, self.local_replicas, clock, figures, self.addresses, self, levels
         )
         self.placement: PlacementReplica | None = None
         """The replica of the newest placement group here, sealed or not."""
@@ -157,13 +160,14 @@ class NodeCore:
         Succession(
             replica,
             call_later=self.driver.call_later,
-            send=self._send,
+            send=self.send,
             is_over=lambda: self.local_replicas.replicas.get(replica.entry.group) is not replica,
         )
 
     def replica_added(self, replica: LocalReplica) -> None:
         """Starts to route to a shard, or to run the controller of a replica of the placement group."""
         if isinstance(replica, Shard):
+            replica.want_level(self._level)
             self.routing.add(replica)
         else:
             self._select_controller()
@@ -203,7 +207,7 @@ class NodeCore:
             last_reports = before.last_reports if before is not None else {}
             call_later = self.driver.call_later
             self.controller = PlacementController(
-                newest, self._clock, call_later=call_later, send=self._send, last_reports=last_reports
+                newest, self._clock, call_later=call_later, send=self.send, last_reports=last_reports
             )
             if self._has_started:
                 call_later(0.0, self.controller.start)  # the replica has no group yet
@@ -246,7 +250,7 @@ class NodeCore:
 
     # ---- messages --------------------------------------------------------------------------------------
 
-    def _send(self, node: int, message: node_messages.NodeMessage) -> None:
+    def send(self, node: int, message: node_messages.NodeMessage) -> None:
         """Sends a message to a node, or handles it here if it is for this node."""
         if node != self.node:
             # Metadata of a thousand shards takes some MiB. Bulk mode keeps it from delaying heartbeats, and
@@ -270,12 +274,14 @@ class NodeCore:
         self._knows_policies = True
         self.addresses.take(metadata.nodes, metadata.placement, metadata.placement_group)
         self.namespaces = {space.name: space for space in metadata.namespaces}
+        self._level = metadata.level
         for shard in self.local_replicas.shards.values():
+            shard.want_level(metadata.level)
             shard.want_policy(self.policy_of(shard.entry.namespace))
             space = self.namespaces.get(shard.entry.namespace)
             shard.want_strict_ttl(space is not None and space.strict_ttl)
         self.routing.replace_map(self.addresses.corrected(metadata.map))
-        self._process.set_peers(self.addresses.peers_of(self.node))
+        self._process.peers_changed()
         self._process.save_metadata(metadata)
         self.agent.changed()
         for act in list(self.metadata_listeners):

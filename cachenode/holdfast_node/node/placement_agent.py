@@ -20,6 +20,7 @@ from holdfast_raft.platform.clock import Clock
 
 from holdfast_node import node_messages
 from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.local_replicas import LocalReplicas
 from holdfast_node.node.replica import LocalReplica
@@ -52,6 +53,16 @@ class Figures(Protocol):
         ...
 
 
+class LevelStore(Protocol):
+    """Keeps the feature level below which programs must not open this node's data."""
+
+    @property
+    def stored_level(self) -> int: ...
+    def store_level(self, level: int) -> None:
+        """Raises the level durably. If that fails, `stored_level` stays."""
+        ...
+
+
 class MessageReceiver(Protocol):
     """Receives the messages that are not orders: the node's core."""
 
@@ -75,6 +86,7 @@ class PlacementAgent:
         figures: Figures,
         addresses: AddressBook,
         receiver: MessageReceiver,
+        levels: LevelStore,
     ) -> None:
         """Sends nothing yet. addresses: knows the nodes of the placement group."""
         self._node = node
@@ -85,6 +97,7 @@ class PlacementAgent:
         self._figures = figures
         self._addresses = addresses
         self._receiver = receiver
+        self._levels = levels
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
@@ -140,6 +153,8 @@ class PlacementAgent:
             tuple(self._copies()),
             self._figures.busy_percent(),
             self._driver.disk_is_full(),
+            LEVEL_MAX,
+            self._levels.stored_level,
         )
 
     def _replica(self, replica: LocalReplica) -> ReplicaReport:
@@ -158,6 +173,7 @@ class PlacementAgent:
             has_own_snapshot=self._local_replicas.has_own_snapshot(replica.entry.group),
             staleness_ms=-1 if age_ms is None else min(age_ms, STALENESS_MS_MAX),
             has_quorum=group.has_quorum(),
+            level=state.level,
         )
         if not leads or not isinstance(replica, Shard):
             return report
@@ -212,6 +228,9 @@ class PlacementAgent:
             replicas.drop_copy(order.group)
         elif isinstance(order, node_messages.TransferOrder):
             self._transfer(order)
+        elif isinstance(order, node_messages.StoreLevelOrder):
+            self._levels.store_level(min(order.level, LEVEL_MAX))
+            self.changed()
         else:
             replicas.create_empty(order)
 

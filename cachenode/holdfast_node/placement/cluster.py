@@ -44,6 +44,7 @@ class Node(NamedTuple):
         draining: its replicas are being moved away.
         expected: registered with AddNode, and has not joined yet.
         gone: its data directory is lost, because another incarnation serves at its address. Permanent.
+        peer_port: where other nodes connect to it; 0: the default. Needs feature level 1.
     """
 
     id: int
@@ -57,6 +58,7 @@ class Node(NamedTuple):
     draining: bool = False
     expected: bool = False
     gone: bool = False
+    peer_port: int = 0
 
     @property
     def host(self) -> str:

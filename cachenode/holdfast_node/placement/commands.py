@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
 
+from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_message, seal_of
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Abort, Seal
@@ -36,6 +37,8 @@ from holdfast_node.placement.stored import (
 from holdfast_node.v1 import placement_pb2 as pb
 
 VERSION = 1
+LEVEL_1_VERSION = 2
+"""Of a Bootstrap or JoinNode with fields of feature level 1, which an older program would ignore."""
 _HEAD_BYTES = 2
 
 
@@ -46,6 +49,15 @@ class Bootstrap(NamedTuple):
     namespaces: tuple[Namespace, ...]
     shards: tuple[ShardRow, ...]
     replicas: tuple[int, ...]
+    level: int = 0
+    incarnation: int = 0
+
+
+class RaiseLevel(NamedTuple):
+    """Raises the active feature level. nodes: those whose data directories have stored it."""
+
+    level: int
+    nodes: tuple[int, ...]
 
 
 class JoinNode(NamedTuple):
@@ -58,6 +70,8 @@ class JoinNode(NamedTuple):
     zone: str = ""
     labels: Labels = ()
     weight: int = 0
+    program_level: int = 0
+    peer_port: int = 0
 
 
 class AddNode(NamedTuple):
@@ -147,7 +161,7 @@ class SetPlanning(NamedTuple):
 
 Command = (
     Bootstrap | JoinNode | AddNode | SetNode | RemoveNode | CreateNamespace | SetNamespace | DeleteNamespace
-    | StartPlan | Advance | CancelPlan | SetPlanning | Seal | Abort
+    | StartPlan | Advance | CancelPlan | SetPlanning | Seal | Abort | RaiseLevel
 )  # fmt: skip
 
 
@@ -155,22 +169,30 @@ def encode(command: Command) -> bytes:
     """The entry of a command. Equal commands have equal bytes."""
     kind, message = _KINDS[type(command)]
     payload: bytes = message(command).SerializeToString()
-    return bytes((kind, VERSION)) + payload
+    return bytes((kind, _version_of(command))) + payload
+
+
+def _version_of(command: Command) -> int:
+    needs_level_1 = (isinstance(command, Bootstrap) and command.level) or (
+        isinstance(command, JoinNode) and (command.program_level or command.peer_port)
+    )
+    return LEVEL_1_VERSION if needs_level_1 else VERSION
 
 
 def decode(data: bytes) -> Command:
     """The command of an entry. Raises UnknownEntryError."""
     reader = _READERS.get(data[0]) if len(data) >= _HEAD_BYTES else None
-    if reader is None or data[1] != VERSION:
-        raise UnknownEntryError(
-            f"unknown kind or version of an entry that starts with {data[:_HEAD_BYTES]!r}"
-        )
     try:
-        return reader(data[_HEAD_BYTES:])
+        command = reader(data[_HEAD_BYTES:]) if reader is not None else None
     except (WireError, ValueError) as problem:
         raise UnknownEntryError(
             f"payload of an entry of kind {data[0]} cannot be read: {problem}"
         ) from problem
+    if command is None or data[1] != _version_of(command):
+        raise UnknownEntryError(
+            f"unknown kind or version of an entry that starts with {data[:_HEAD_BYTES]!r}"
+        )
+    return command
 
 
 # ---- each kind -----------------------------------------------------------------------------------------
@@ -187,6 +209,8 @@ def _bootstrap(c: Bootstrap) -> pb.PlacementBootstrap:
         namespaces=map(namespace_message, c.namespaces),
         shards=map(shard_message, c.shards),
         replicas=c.replicas,
+        level=c.level,
+        incarnation=c.incarnation,
     )
 
 
@@ -197,7 +221,18 @@ def _read_bootstrap(data: bytes) -> Bootstrap:
         tuple(map(read_namespace, m.namespaces)),
         tuple(map(read_shard, m.shards)),
         tuple(m.replicas),
+        feature_levels.known(m.level),
+        m.incarnation,
     )
+
+
+def _raise_level(c: RaiseLevel) -> pb.PlacementRaiseLevel:
+    return pb.PlacementRaiseLevel(**c._asdict())
+
+
+def _read_raise_level(data: bytes) -> RaiseLevel:
+    m = pb.PlacementRaiseLevel.FromString(data)
+    return RaiseLevel(feature_levels.known(m.level), tuple(m.nodes))
 
 
 def _join(c: JoinNode) -> pb.PlacementJoinNode:
@@ -206,7 +241,10 @@ def _join(c: JoinNode) -> pb.PlacementJoinNode:
 
 def _read_join(data: bytes) -> JoinNode:
     m = pb.PlacementJoinNode.FromString(data)
-    return JoinNode(m.address, m.incarnation, m.node, m.http, m.zone, read_labels(m.labels), m.weight)
+    labels = read_labels(m.labels)
+    return JoinNode(
+        m.address, m.incarnation, m.node, m.http, m.zone, labels, m.weight, m.program_level, m.peer_port
+    )
 
 
 def _add(c: AddNode) -> pb.PlacementAddNode:
@@ -351,6 +389,7 @@ _KINDS: dict[type, tuple[int, Callable[[Any], Any]]] = {
     SetPlanning: (12, _set_planning),
     Seal: (13, _seal),
     Abort: (14, _abort),
+    RaiseLevel: (15, _raise_level),
 }
 _READERS: dict[int, Callable[[bytes], Command]] = {
     1: _read_bootstrap,
@@ -367,4 +406,5 @@ _READERS: dict[int, Callable[[bytes], Command]] = {
     12: _read_set_planning,
     13: _read_seal,
     14: _read_abort,
+    15: _read_raise_level,
 }

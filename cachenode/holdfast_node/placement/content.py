@@ -5,8 +5,8 @@ Invariants:
 - The replicas of every shard are known nodes. Every source of a plan before RETIRE is in the map or is the
   placement group, and no two open plans share a source.
 - A sealed state does not change any more, except that the Abort of another plan can raise `max_aborted_plan`.
-- The epoch increases by one with every change of the cluster metadata: shards, nodes, namespaces, and the
-  location of the placement group.
+- The epoch increases by one with every change of the cluster metadata: shards, nodes, namespaces, the feature
+  level, and the location of the placement group.
 Changes are made by state.py and the modules that it calls.
 """
 
@@ -63,6 +63,8 @@ class Content:
 
     Attributes:
         epoch: of the map; 0: there is none yet.
+        level: the active feature level.
+        incarnation: of the cluster; 0 at level 0.
         next_node, next_group, next_plan: the next ids to assign; none is ever reused.
         nodes, namespaces, shards: by id, name, group.
         plans: open plans, by id.
@@ -75,6 +77,8 @@ class Content:
 
     def __init__(self) -> None:
         self.epoch = 0
+        self.level = 0
+        self.incarnation = 0
         self.next_node = 1
         self.next_group = PLACEMENT_GROUP + 1
         self.next_plan = 1

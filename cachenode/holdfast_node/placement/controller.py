@@ -389,14 +389,17 @@ class PlacementController:
         """The cluster metadata that every node should have."""
         state = self.replica.state
         nodes = tuple(
-            NodeMetadata(node.id, node.address, node.http, node.zone) for node in state.members().values()
+            NodeMetadata(node.id, node.address, node.http, node.zone, node.peer_port)
+            for node in state.members().values()
         )
         spaces = tuple(
             NamespaceMetadata(space.name, space.budget_bytes, int(space.eviction), space.strict_ttl)
             for space in state.namespaces.values()
         )
         placement = state.placement
-        return ClusterMetadata(self.map(), nodes, placement.replicas, spaces, placement.group)
+        return ClusterMetadata(
+            self.map(), nodes, placement.replicas, spaces, placement.group, state.level, state.incarnation
+        )
 
     def map(self) -> ShardMap:
         """The map with the leaders from the latest reports."""

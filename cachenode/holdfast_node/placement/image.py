@@ -14,6 +14,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError as WireError
 
+from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import seal_message, seal_of
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.seal import Sealed
@@ -34,6 +35,8 @@ from holdfast_node.v1 import placement_pb2 as pb
 from holdfast_node.v1 import snapshot_pb2
 
 FORMAT = 2
+LEVEL_FORMAT = 3
+"""Used above feature level 0. The level in the head then says what else the chunks may contain."""
 ROWS_PER_CHUNK = 64
 """Keeps chunks below 256 KiB: a plan with long keys takes some KiB."""
 _SIZE = struct.Struct("<I")
@@ -91,7 +94,9 @@ def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
 
 def _head(content: Content) -> pb.PlacementHead:
     head = pb.PlacementHead(
-        format=FORMAT,
+        format=LEVEL_FORMAT if content.level else FORMAT,
+        level=content.level,
+        incarnation=content.incarnation,
         epoch=content.epoch,
         next_node=content.next_node,
         next_group=content.next_group,
@@ -153,9 +158,11 @@ class Builder:
             raise ValueError("unknown kind of chunk, from a newer version")
 
     def _take_head(self, head: pb.PlacementHead) -> None:
-        if head.format != FORMAT:
-            raise ValueError(f"unknown format {head.format}; this version reads {FORMAT}")
+        if head.format not in (FORMAT, LEVEL_FORMAT):
+            raise ValueError(f"unknown format {head.format}; this version reads {FORMAT} and {LEVEL_FORMAT}")
         content = self.content
+        content.level = feature_levels.known(head.level)
+        content.incarnation = head.incarnation
         content.epoch = head.epoch
         content.next_node = head.next_node
         content.next_group = head.next_group

@@ -42,6 +42,13 @@ def join(content: Content, c: JoinNode) -> Result:
     there = content.at_address(c.address)
     if known is not None:
         return _came_back(content, c, known, there)
+    return _join_new(content, c, there)
+
+
+def _join_new(content: Content, c: JoinNode, there: Node | None) -> Result:
+    """A new data directory joins. there: the node that is known at its address."""
+    if c.program_level < content.level:
+        return Refusal(Reason.CONDITION_FAILED, too_old(c.program_level, content.level), "program_level")
     if there is not None and there.expected:
         return _arrived(content, c, there)
     refusal = _no_room(content)
@@ -49,11 +56,18 @@ def join(content: Content, c: JoinNode) -> Result:
         return refusal
     if there is not None:
         content.nodes[there.id] = there._replace(gone=True)
-    node = _give_id(
-        content, Node(0, c.address, c.http, c.zone, c.labels, c.weight or WEIGHT_USUAL, c.incarnation)
-    )
+    new = Node(0, c.address, c.http, c.zone, c.labels, c.weight or WEIGHT_USUAL, c.incarnation)
+    node = _give_id(content, new._replace(peer_port=c.peer_port))
     instead = f" and replaces node {there.id}, whose data directory is lost" if there is not None else ""
     return Answer(content.step_epoch(), f"node {node.id} has joined{instead}", node=node)
+
+
+def too_old(program_level: int, level: int) -> str:
+    """Why a program cannot join."""
+    return (
+        f"the cluster uses feature level {level}, and this program knows levels up to {program_level}:"
+        " install the release that the other nodes run"
+    )
 
 
 def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
@@ -87,12 +101,13 @@ def _known(content: Content, c: JoinNode) -> Node | Refusal | None:
 def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -> Result:
     """A known node returns. Zone, labels and weight stay: only operators change them after the first join."""
     if there is not None and there.id != known.id:
-        return Refusal(
-            Reason.CONDITION_FAILED,
-            f"{c.address} is the address of node {there.id}: use another one, or remove that node first",
-            "address",
-        )
-    node = known._replace(address=c.address, http=c.http or known.http, incarnation=c.incarnation)
+        if not content.level or there.expected:
+            return address_taken(c.address, there.id)
+        # They exchange addresses. If the other node is elsewhere, it reports that itself.
+        content.nodes[there.id] = there._replace(address=known.address, peer_port=known.peer_port)
+    node = known._replace(
+        address=c.address, http=c.http or known.http, incarnation=c.incarnation, peer_port=c.peer_port
+    )
     if node == known:
         return Answer(content.epoch, f"node {node.id} is known", changed=False, node=node)
     content.nodes[node.id] = node
@@ -102,6 +117,15 @@ def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -
     return Answer(content.epoch, f"node {node.id} is at {node.address}", node=node)
 
 
+def address_taken(address: str, node: int) -> Refusal:
+    """The refusal of a node that returns at the address of another one."""
+    return Refusal(
+        Reason.CONDITION_FAILED,
+        f"{address} is the address of node {node}: use another one, or remove that node first",
+        "address",
+    )
+
+
 def _arrived(content: Content, c: JoinNode, expected: Node) -> Result:
     node = expected._replace(
         http=c.http,
@@ -109,6 +133,7 @@ def _arrived(content: Content, c: JoinNode, expected: Node) -> Result:
         labels=tuple(sorted((dict(c.labels) | dict(expected.labels)).items())),
         incarnation=c.incarnation,
         expected=False,
+        peer_port=c.peer_port,
     )
     content.nodes[node.id] = node
     return Answer(content.step_epoch(), f"node {node.id} has joined", node=node)

@@ -15,6 +15,7 @@ from typing import Any
 from holdfast.errors import Reason
 
 from holdfast_node.cache.seal import Abort, Seal
+from holdfast_node.feature_levels import FIRST_INCARNATION
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
 from holdfast_node.placement.commands import (
@@ -26,6 +27,7 @@ from holdfast_node.placement.commands import (
     CreateNamespace,
     DeleteNamespace,
     JoinNode,
+    RaiseLevel,
     RemoveNode,
     SetNamespace,
     SetNode,
@@ -126,6 +128,7 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     problem = _bootstrap_problem(first, c)
     if problem is not None:
         return problem
+    content.level, content.incarnation = c.level, c.incarnation
     content.nodes = first.nodes
     content.namespaces = {namespace.name: namespace for namespace in c.namespaces}
     content.shards = {row.group: row._replace(epoch=1, plan=0) for row in c.shards}
@@ -159,6 +162,19 @@ def _bootstrap_problem(first: Content, c: Bootstrap) -> Refusal | None:
     return None
 
 
+def _raise_level(content: Content, c: RaiseLevel) -> Result:
+    if c.level <= content.level:
+        return Answer(content.epoch, changed=False)
+    missing = sorted(content.members().keys() - c.nodes)
+    if missing:
+        return Refusal(
+            Reason.CONDITION_FAILED, f"nodes {ids(missing)} have joined in the meantime: finalize again"
+        )
+    content.level = c.level
+    content.incarnation = content.incarnation or FIRST_INCARNATION
+    return Answer(content.step_epoch())
+
+
 def _set_planning(content: Content, c: SetPlanning) -> Result:
     limits = {name: value for name, value in c.limits._asdict().items() if name != "paused" and value}
     paused = content.planning.paused.difference(c.resume).union(c.pause)
@@ -184,4 +200,5 @@ _RULES: dict[type, Callable[[Any, Any], Result]] = {
     Advance: plans.advance,
     CancelPlan: plans.cancel,
     SetPlanning: _set_planning,
+    RaiseLevel: _raise_level,
 }

@@ -40,7 +40,7 @@ def node_message(node: Node) -> pb.PlacementNode:
 def read_node(m: pb.PlacementNode) -> Node:
     return Node(
         m.id, m.address, m.http, m.zone, read_labels(m.labels), m.weight, m.incarnation,
-        m.cordoned_until_ms, m.draining, m.expected, m.gone,
+        m.cordoned_until_ms, m.draining, m.expected, m.gone, m.peer_port,
     )  # fmt: skip
 
 

@@ -54,6 +54,7 @@ class CacheService:
 
     async def stream(self, _: Any, context: Any) -> None:
         """Serves one stream to its end."""
+        await self._served.formed()
         stream = CacheStream(self._served, context)
         self._streams.add(stream)
         self._served.traffic.streams += 1
@@ -79,6 +80,7 @@ class CacheService:
                 problem = requests.repeat_problem(asked.operation)
                 if problem is not None:
                     raise problem
+            await self._served.formed()
             remaining = context.time_remaining()
             timeout_s = limits.TIMEOUT_MS_DEFAULT / 1000 if remaining is None else remaining
             timeout_s = min(timeout_s, limits.TIMEOUT_MS_MAX / 1000)

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError as WireError
 from holdfast._shard_messages import shard_message
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
-from holdfast.token import BadTokenError, Token, TokenEntry
+from holdfast.token import BadTokenError, Token, TokenEntry, other_origin
 from holdfast.types import EventKind, Outcome
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
@@ -93,14 +93,14 @@ def error_of(result: OpResult) -> HoldfastError:
 # ---- the map and tokens -----------------------------------------------------------
 
 
-def token_of(message: types.Token | bytes, cluster_id: str) -> Token:
+def token_of(message: types.Token | bytes, cluster_id: str, incarnation: int = 0) -> Token:
     """The token a client sent. Raises BAD_TOKEN."""
     try:
         found = types.Token.FromString(message) if isinstance(message, bytes) else message
     except WireError:
         raise _bad_token("the bytes are not a holdfast.v1.Token") from None
-    if found.cluster_id and found.cluster_id != cluster_id:
-        raise _bad_token(f"it was made by cluster {found.cluster_id!r}, this is {cluster_id!r}")
+    if other := other_origin(found.cluster_id, found.incarnation, cluster_id, incarnation):
+        raise _bad_token(f"it was made by {other}")
     if len(found.entries) > limits.TOKEN_ENTRIES_MAX:
         raise _bad_token(f"it has {len(found.entries)} entries, at most {limits.TOKEN_ENTRIES_MAX}")
     try:
@@ -113,11 +113,11 @@ def _bad_token(message: str) -> HoldfastError:
     return error(Reason.BAD_TOKEN, f"the token cannot be used: {message}", field="token")
 
 
-def token_message(cluster_id: str, entry: TokenEntry) -> types.Token:
+def token_message(cluster_id: str, entry: TokenEntry, incarnation: int = 0) -> types.Token:
     """The wire form of the token that one response carries."""
     start, end, group, index = entry
     seen = types.TokenEntry(start=start, end=end, group=group, index=index)
-    return types.Token(cluster_id=cluster_id, entries=[seen])
+    return types.Token(cluster_id=cluster_id, entries=[seen], incarnation=incarnation)
 
 
 # ---- results ----------------------------------------------------------------------
@@ -327,22 +327,33 @@ def event_bytes(event: Event, with_previous: bool, keys_only: bool) -> bytes:
     ).SerializeToString()
 
 
-def watch_message(slices: Sequence[tuple[int, int, WatchSlice]], cluster_id: str = "") -> bytes:
+def watch_message(
+    slices: Sequence[tuple[int, int, WatchSlice]],
+    cluster_id: str = "",
+    incarnation: int = 0,
+    feature_level: int = 0,
+) -> bytes:
     """Encodes slices, given as (watch, group, slice), as one holdfast.v1.WatchResponse."""
-    first = _watch_response(*slices[0], cluster_id)
-    first.also.extend([_watch_response(*each, cluster_id).SerializeToString() for each in slices[1:]])
+    first, *rest = [_watch_response(*each, cluster_id, incarnation, feature_level) for each in slices]
+    first.also.extend([response.SerializeToString() for response in rest])
     return first.SerializeToString()
 
 
-def _watch_response(watch: int, group: int, part: WatchSlice, cluster_id: str) -> private.RawWatchResponse:
+def _watch_response(
+    watch: int, group: int, part: WatchSlice, cluster_id: str, incarnation: int, feature_level: int
+) -> private.RawWatchResponse:
     """One slice as a response. Its resume point may belong to an earlier group of the same range."""
     point = b""
     if part.revision is not None:
-        place = pb.WatchPoint(group=part.group or group, revision=part.revision, cluster_id=cluster_id)
+        place = pb.WatchPoint(
+            group=part.group or group, revision=part.revision, cluster_id=cluster_id, incarnation=incarnation
+        )
         point = place.SerializeToString()
     response = private.RawWatchResponse(
         watch=watch, events=part.events, point=point, started=part.started, caught_up=part.caught_up
     )
+    if part.started:
+        response.feature_level = feature_level
     if part.cancelled is not None:
         response.cancelled = error_message(part.cancelled).SerializeToString()
     return response

@@ -123,6 +123,10 @@ def from_peer(failure: grpc.aio.AioRpcError, *, is_write: bool) -> HoldfastError
         found = _read(value) if key == ERROR_KEY else None
         if found is not None:
             return found
+    if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+        return error(
+            Reason.INVALID, "the node that was asked runs a version without this method", field="method"
+        )
     outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
     if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return error(Reason.DEADLINE, "the deadline passed before the other node answered", outcome=outcome)

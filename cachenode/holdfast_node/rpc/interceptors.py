@@ -44,7 +44,7 @@ def was_repeated(context: Any) -> bool:
 
 
 class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in the stubs only
-    """Wraps the unary handlers of holdfast.v1. Streams handle their own errors."""
+    """Wraps the handlers of holdfast.v1. A stream answers its requests' errors itself, or ends with one."""
 
     def __init__(self, traffic: Traffic) -> None:
         self._traffic = traffic
@@ -65,6 +65,8 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
             return handler
         if handler is None:
             return grpc.stream_stream_rpc_method_handler(partial(_unknown, method.removeprefix(OURS)))
+        if handler.stream_stream is not None:
+            return handler._replace(stream_stream=partial(_ending_with_status, handler.stream_stream))
         if handler.unary_unary is None:
             return handler
         guarded = self._handlers[method] = grpc.unary_unary_rpc_method_handler(
@@ -104,6 +106,14 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
             return await context.abort(code, errors.message_of(failure), trailers)
 
         return guarded
+
+
+async def _ending_with_status(serve: Handler, requests: Any, context: Any) -> None:
+    try:
+        await serve(requests, context)
+    except HoldfastError as problem:
+        code = errors.code_of(problem)
+        await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))
 
 
 async def _unknown(method: str, _: Any, context: Any) -> None:

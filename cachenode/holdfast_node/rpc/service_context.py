@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from holdfast.errors import Reason, error
+
+from holdfast_node.feature_levels import FIRST_INCARNATION
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.shard.shard import Shard
+
+FORMING_S = 2.0
+"""How long a request waits for the first election of a new cluster."""
 
 
 @dataclass(slots=True)
@@ -23,6 +30,8 @@ class ServiceContext:
         address_of: the gRPC address of a node; empty if unknown.
         is_connected: whether this node has a connection to the given node.
         closing: the node is shutting down and refuses new requests with STOPPED.
+        feature_level: the active one.
+        incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
     """
 
     cluster_id: str
@@ -34,6 +43,27 @@ class ServiceContext:
     address_of: Callable[[int], str]
     closing: bool = False
     is_connected: Callable[[int], bool] = lambda _: True
+    feature_level: int = 0
+    incarnation: int = FIRST_INCARNATION
+    _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def set_cluster(self, feature_level: int, incarnation: int) -> None:
+        """Applies what the placement group has published."""
+        self.feature_level, self.incarnation = feature_level, incarnation
+        self._has_formed.set()
+
+    async def formed(self) -> None:
+        """Waits until a new cluster has its incarnation, without which no token can be made or checked.
+
+        Raises NO_QUORUM.
+        """
+        if self.incarnation:
+            return
+        try:
+            await asyncio.wait_for(self._has_formed.wait(), FORMING_S)
+        except TimeoutError:
+            message = "the cluster is new and waits for a majority of its first nodes: start them"
+            raise error(Reason.NO_QUORUM, message) from None
 
     def stamp_ms(self, shard: Shard) -> int:
         """The group's time, on which `not_after` is based.

@@ -22,6 +22,7 @@ from typing import Any
 import grpc
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.token import other_origin
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
@@ -59,6 +60,7 @@ class WatchService:
 
     async def watch(self, _: Any, context: Any) -> None:
         """Serves one stream to its end."""
+        await self._served.formed()
         await WatchStream(self._served, context).run()
 
 
@@ -172,15 +174,15 @@ class WatchStream:
         self._served.traffic.watches += 1
 
     def _point_of(self, start: pb.WatchStart, shard: Shard) -> tuple[int, int] | None:
-        """The point to resume from. A point of another cluster counts as compacted."""
+        """The point to resume from. A point of another cluster or incarnation counts as compacted."""
         point = convert.watch_point(start)
-        theirs = getattr(start, "from").cluster_id  # `from` is a Python keyword
-        if point is None or not theirs or theirs == self._served.cluster_id:
+        theirs, ours = getattr(start, "from"), self._served  # `from` is a Python keyword
+        other = other_origin(theirs.cluster_id, theirs.incarnation, ours.cluster_id, ours.incarnation)
+        if point is None or not other:
             return point
         if start.or_snapshot:
             return None
-        ours = self._served.cluster_id
-        message = f"the point is of cluster {theirs!r}, this is {ours!r}; begin with a snapshot (or_snapshot)"
+        message = f"the point is of {other}; begin with a snapshot (or_snapshot)"
         raise error(Reason.COMPACTED, message, oldest_revision=shard.state.oldest_revision)
 
     def _forget(self, watch: _Watch) -> None:
@@ -210,7 +212,10 @@ class WatchStream:
                 slices = [
                     (number, watch.shard.entry.group if watch else 0, part) for watch, number, part in leaving
                 ]
-                message = convert.watch_message(slices, self._served.cluster_id)
+                served = self._served
+                message = convert.watch_message(
+                    slices, served.cluster_id, served.incarnation, served.feature_level
+                )
                 if len(message) <= limits.RESPONSE_FREE_BYTES:
                     await self._context.write(message)
                 else:

@@ -1,4 +1,4 @@
-"""What the leader of a shard proposes on its own: expiry, eviction, read samples and the policy.
+"""What the leader of a shard proposes on its own: expiry, eviction, read samples, policy and feature level.
 
 It also provides the stamps of all entries, from the group's clock.
 
@@ -28,6 +28,7 @@ from holdfast_node.cache.encoding.commands import (
     decode_entry,
     encode_evict,
     encode_expire,
+    encode_level,
     encode_policy,
     encode_touch,
 )
@@ -48,7 +49,7 @@ RETRY_AFTER = 0.1
 # How long an entry may wait for its outcome before another of its kind is proposed.
 PATIENCE = 5.0
 _NEVER = float("inf")
-_POLICY, _EXPIRE, _EVICT, _TOUCH = "policy", "expire", "evict", "touch"
+_POLICY, _EXPIRE, _EVICT, _TOUCH, _LEVEL = "policy", "expire", "evict", "touch", "level"
 
 
 class LeaderTasks:
@@ -168,6 +169,9 @@ class LeaderTasks:
             policy = self._policy
             if policy is not None and policy != state.policy and state.sealed is None:
                 self._propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
+            level = self._shard.cluster_level
+            if state.level < level and state.sealed is None:
+                self._propose(_LEVEL, lambda stamp_ms: encode_level(stamp_ms, level), now)
             if state.over_budget():
                 self._propose(_EVICT, encode_evict, now)
         expire_at = self._expire(now, state.next_deadline())

@@ -139,6 +139,8 @@ class Shard:
         self.node = node
         self.clock = clock
         self.state = state or State()
+        self.cluster_level = 0
+        """The cluster's active feature level, as far as this node knows. A leader raises its group to it."""
         self.moved: HoldfastError | None = None
         """Why a sealed shard refuses operations, and which shards have its keys; None: it serves them."""
         self._sealed_by: tuple[int, bool] | None = None  # the plan, and whether its Seal decides
@@ -188,6 +190,13 @@ class Shard:
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed; see `__init__`."""
         self._leader_tasks.want_policy(policy)
+
+    def want_level(self, level: int) -> None:
+        """Sets `cluster_level`."""
+        if level > self.cluster_level:
+            self.cluster_level = level
+            if self._is_bound:
+                self.request_turn()
 
     def want_strict_ttl(self, strict_ttl: bool) -> None:
         """The namespace's strict_ttl has changed; see `__init__`."""

@@ -5,10 +5,10 @@ The entries in the log of a shard's group, each in this container:
 
   1 byte kind | 1 byte version | u64 little-endian stamp, ms | payload
 
-kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal. The payload is the
-message below. The version is 1, except for a Batch with `units`, which has 2. Any change of a message's
-meaning, also a new field, needs a new version of the container: a replica that does not know a kind or version
-stops instead of guessing.
+kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel. The payload
+is the message below. The version is 1, except for a Batch with `units`, which has 2. Any change of a message's
+meaning, also a new field, needs a feature level and a new version of the container: a replica that does not
+know a kind or version stops instead of guessing.
 """
 
 from collections import abc as _abc
@@ -363,6 +363,27 @@ class Unseal(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Unseal: _TypeAlias = Unseal  # noqa: Y015
+
+@_typing.final
+class RaiseLevel(_message.Message):
+    """Raises the feature level of the group. Ignored by a sealed group, and by one that has this level."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEVEL_FIELD_NUMBER: _builtins.int
+    level: _builtins.int
+    def __init__(
+        self,
+        *,
+        level: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["level", b"level"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaiseLevel: _TypeAlias = RaiseLevel  # noqa: Y015
 
 @_typing.final
 class ReadableBatch(_message.Message):

@@ -74,11 +74,13 @@ class RawWatchResponse(_message.Message):
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     ALSO_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     point: _builtins.bytes
     started: _builtins.bool
     caught_up: _builtins.bool
     cancelled: _builtins.bytes
+    feature_level: _builtins.int
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -93,10 +95,11 @@ class RawWatchResponse(_message.Message):
         caught_up: _builtins.bool = ...,
         cancelled: _builtins.bytes = ...,
         also: _abc.Iterable[_builtins.bytes] | None = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "point", b"point", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "started", b"started", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

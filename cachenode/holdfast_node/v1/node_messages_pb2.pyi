@@ -142,12 +142,17 @@ class Report(_message.Message):
     COPIES_FIELD_NUMBER: _builtins.int
     BUSY_PERCENT_FIELD_NUMBER: _builtins.int
     DISK_FULL_FIELD_NUMBER: _builtins.int
+    PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
+    STORED_LEVEL_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
     busy_percent: _builtins.int
     """Load of the node's event loop, 0..100."""
     disk_full: _builtins.bool
+    program_level: _builtins.int
+    """The highest feature level that its program knows, and the one that its data directory demands of a program."""
+    stored_level: _builtins.int
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     @_builtins.property
@@ -161,10 +166,12 @@ class Report(_message.Message):
         copies: _abc.Iterable[Global___CopyReport] | None = ...,
         busy_percent: _builtins.int = ...,
         disk_full: _builtins.bool = ...,
+        program_level: _builtins.int = ...,
+        stored_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "program_level", b"program_level", "replicas", b"replicas", "stored_level", b"stored_level"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -184,6 +191,7 @@ class ReplicaReport(_message.Message):
     HAS_OWN_SNAPSHOT_FIELD_NUMBER: _builtins.int
     STALENESS_MS_FIELD_NUMBER: _builtins.int
     HAS_QUORUM_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     OPERATIONS_PER_S_FIELD_NUMBER: _builtins.int
@@ -205,6 +213,8 @@ class ReplicaReport(_message.Message):
     staleness_ms: _builtins.int
     """Upper bound for the age of its applied state, ms. -1: unknown."""
     has_quorum: _builtins.bool
+    level: _builtins.int
+    """The feature level that it has applied."""
     keys: _builtins.int
     """The fields below are set by leaders only."""
     size_bytes: _builtins.int
@@ -227,6 +237,7 @@ class ReplicaReport(_message.Message):
         has_own_snapshot: _builtins.bool = ...,
         staleness_ms: _builtins.int = ...,
         has_quorum: _builtins.bool = ...,
+        level: _builtins.int = ...,
         keys: _builtins.int = ...,
         size_bytes: _builtins.int = ...,
         operations_per_s: _builtins.int = ...,
@@ -236,7 +247,7 @@ class ReplicaReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -295,6 +306,7 @@ class Order(_message.Message):
     DROP_COPY_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
     CREATE_FIELD_NUMBER: _builtins.int
+    STORE_LEVEL_FIELD_NUMBER: _builtins.int
     plan: _builtins.int
     abort: _builtins.int
     """Group ids."""
@@ -302,6 +314,8 @@ class Order(_message.Message):
     snapshot: _builtins.int
     retire: _builtins.int
     drop_copy: _builtins.int
+    store_level: _builtins.int
+    """The feature level to store in the data directory."""
     @_builtins.property
     def seal(self) -> Global___SealOrder: ...
     @_builtins.property
@@ -323,12 +337,13 @@ class Order(_message.Message):
         drop_copy: _builtins.int = ...,
         transfer: Global___TransferOrder | None = ...,
         create: Global___CreateOrder | None = ...,
+        store_level: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "retire", b"retire", "seal", b"seal", "snapshot", b"snapshot", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "retire", b"retire", "seal", b"seal", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "plan", b"plan", "retire", b"retire", "seal", b"seal", "snapshot", b"snapshot", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "plan", b"plan", "retire", b"retire", "seal", b"seal", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["seal", "abort", "unseal", "copy", "snapshot", "retire", "drop_copy", "transfer", "create"]  # noqa: Y015
+    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["seal", "abort", "unseal", "copy", "snapshot", "retire", "drop_copy", "transfer", "create", "store_level"]  # noqa: Y015
     _WhichOneofArgType_act: _TypeAlias = _typing.Literal["act", b"act"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_act) -> _WhichOneofReturnType_act | None: ...
 
@@ -498,8 +513,13 @@ class ClusterMetadata(_message.Message):
     PLACEMENT_FIELD_NUMBER: _builtins.int
     NAMESPACES_FIELD_NUMBER: _builtins.int
     PLACEMENT_GROUP_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     placement_group: _builtins.int
     """Id of the placement group. Each move gives it a higher one. 0: unknown."""
+    level: _builtins.int
+    """The active feature level, and the incarnation of the cluster. Both are 0 at level 0."""
+    incarnation: _builtins.int
     @_builtins.property
     def map(self) -> _cache_pb2.ShardMap: ...
     @_builtins.property
@@ -518,10 +538,12 @@ class ClusterMetadata(_message.Message):
         placement: _abc.Iterable[_builtins.int] | None = ...,
         namespaces: _abc.Iterable[Global___NamespaceMetadata] | None = ...,
         placement_group: _builtins.int = ...,
+        level: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "namespaces", b"namespaces", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "level", b"level", "map", b"map", "namespaces", b"namespaces", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -566,10 +588,13 @@ class NodeMetadata(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     HTTP_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
+    PEER_PORT_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     http: _builtins.str
     zone: _builtins.str
+    peer_port: _builtins.int
+    """0: the port of `address` + 10000."""
     def __init__(
         self,
         *,
@@ -577,10 +602,11 @@ class NodeMetadata(_message.Message):
         address: _builtins.str = ...,
         http: _builtins.str = ...,
         zone: _builtins.str = ...,
+        peer_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "id", b"id", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "id", b"id", "peer_port", b"peer_port", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

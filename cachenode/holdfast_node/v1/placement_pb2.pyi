@@ -6,9 +6,10 @@ The entries in the log of the placement group, each in this container:
   1 byte kind | 1 byte version | payload
 
 kind 1 Bootstrap, 2 JoinNode, 3 AddNode, 4 SetNode, 5 RemoveNode, 6 CreateNamespace, 7 SetNamespace,
-8 DeleteNamespace, 9 StartPlan, 10 Advance, 11 CancelPlan, 12 SetPlanning, 13 Seal, 14 Abort. The payload is
-the message below. Any change of a message's meaning, also a new field, needs a new version of the container: a
-replica that does not know a kind or version stops instead of guessing.
+8 DeleteNamespace, 9 StartPlan, 10 Advance, 11 CancelPlan, 12 SetPlanning, 13 Seal, 14 Abort, 15 RaiseLevel.
+The payload is the message below. The version is 1, or 2 with a field of feature level 1. Any change of a
+message's meaning, also a new field, needs a feature level and a new version of the container: a replica that
+does not know a kind or version stops instead of guessing.
 
 Below them the snapshot: one head, any number of chunks with rows, one tail.
 Times are ms since 1970 by the placement leader's clock. Nothing that must be exact depends on them.
@@ -48,6 +49,7 @@ class PlacementNode(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     EXPECTED_FIELD_NUMBER: _builtins.int
     GONE_FIELD_NUMBER: _builtins.int
+    PEER_PORT_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """HOST:PORT."""
@@ -64,6 +66,8 @@ class PlacementNode(_message.Message):
     """Registered with AddNode, and has not joined yet."""
     gone: _builtins.bool
     """Its data directory is lost: another incarnation serves at its address."""
+    peer_port: _builtins.int
+    """Level 1. 0: the port of `address` + 10000."""
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementLabel]:
         """Ordered by name."""
@@ -82,10 +86,11 @@ class PlacementNode(_message.Message):
         draining: _builtins.bool = ...,
         expected: _builtins.bool = ...,
         gone: _builtins.bool = ...,
+        peer_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "gone", b"gone", "http", b"http", "id", b"id", "incarnation", b"incarnation", "labels", b"labels", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "gone", b"gone", "http", b"http", "id", b"id", "incarnation", b"incarnation", "labels", b"labels", "peer_port", b"peer_port", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -351,6 +356,11 @@ class PlacementBootstrap(_message.Message):
     NAMESPACES_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    level: _builtins.int
+    """Level 1: the feature level and the incarnation with which the cluster starts."""
+    incarnation: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property
@@ -368,14 +378,43 @@ class PlacementBootstrap(_message.Message):
         namespaces: _abc.Iterable[Global___PlacementNamespace] | None = ...,
         shards: _abc.Iterable[Global___PlacementShard] | None = ...,
         replicas: _abc.Iterable[_builtins.int] | None = ...,
+        level: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespaces", b"namespaces", "nodes", b"nodes", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "level", b"level", "namespaces", b"namespaces", "nodes", b"nodes", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PlacementBootstrap: _TypeAlias = PlacementBootstrap  # noqa: Y015
+
+@_typing.final
+class PlacementRaiseLevel(_message.Message):
+    """Raises the active feature level. Refused unless all members are among `nodes`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEVEL_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    level: _builtins.int
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The nodes whose data directories have stored the level."""
+
+    def __init__(
+        self,
+        *,
+        level: _builtins.int = ...,
+        nodes: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["level", b"level", "nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementRaiseLevel: _TypeAlias = PlacementRaiseLevel  # noqa: Y015
 
 @_typing.final
 class PlacementJoinNode(_message.Message):
@@ -390,6 +429,8 @@ class PlacementJoinNode(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     WEIGHT_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
+    PEER_PORT_FIELD_NUMBER: _builtins.int
     node: _builtins.int
     """The id it has. 0: it needs one."""
     address: _builtins.str
@@ -398,6 +439,9 @@ class PlacementJoinNode(_message.Message):
     weight: _builtins.int
     """0: the default."""
     incarnation: _builtins.int
+    program_level: _builtins.int
+    """Level 1: the highest feature level that its program knows, and its peer port as in PlacementNode."""
+    peer_port: _builtins.int
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementLabel]: ...
     def __init__(
@@ -410,10 +454,12 @@ class PlacementJoinNode(_message.Message):
         labels: _abc.Iterable[Global___PlacementLabel] | None = ...,
         weight: _builtins.int = ...,
         incarnation: _builtins.int = ...,
+        program_level: _builtins.int = ...,
+        peer_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "incarnation", b"incarnation", "labels", b"labels", "node", b"node", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "incarnation", b"incarnation", "labels", b"labels", "node", b"node", "peer_port", b"peer_port", "program_level", b"program_level", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -838,6 +884,8 @@ class PlacementHead(_message.Message):
     PLACEMENT_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
     MAX_ABORTED_PLAN_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of everything that follows. A reader refuses a snapshot with an unknown version."""
     epoch: _builtins.int
@@ -847,6 +895,9 @@ class PlacementHead(_message.Message):
     next_plan: _builtins.int
     max_aborted_plan: _builtins.int
     """The highest plan that was aborted here."""
+    level: _builtins.int
+    """The active feature level, and the incarnation of the cluster. Above 0 only in format 3."""
+    incarnation: _builtins.int
     @_builtins.property
     def planning(self) -> Global___PlacementPlanning: ...
     @_builtins.property
@@ -869,10 +920,12 @@ class PlacementHead(_message.Message):
         placement: Global___PlacementShard | None = ...,
         sealed: _snapshot_pb2.Sealed | None = ...,
         max_aborted_plan: _builtins.int = ...,
+        level: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "format", b"format", "max_aborted_plan", b"max_aborted_plan", "next_group", b"next_group", "next_node", b"next_node", "next_plan", b"next_plan", "placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "format", b"format", "incarnation", b"incarnation", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "next_group", b"next_group", "next_node", b"next_node", "next_plan", b"next_plan", "placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -76,6 +76,7 @@ class Head(_message.Message):
     ANCESTORS_FIELD_NUMBER: _builtins.int
     CLOSED_FIELD_NUMBER: _builtins.int
     SIFT_ENTRIES_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of all chunks. A reader that does not know it refuses the snapshot."""
     revision: _builtins.int
@@ -91,6 +92,8 @@ class Head(_message.Message):
     """After a split, each entry filters some of the inherited events. This many entries are still needed; until
     then no event is dropped. 0: all are filtered.
     """
+    level: _builtins.int
+    """The feature level of the group. Above 0 only in format 4."""
     @_builtins.property
     def policy(self) -> _command_pb2.Policy: ...
     @_builtins.property
@@ -119,10 +122,11 @@ class Head(_message.Message):
         ancestors: _abc.Iterable[_builtins.int] | None = ...,
         closed: _abc.Iterable[Global___ClosedLine] | None = ...,
         sift_entries: _builtins.int = ...,
+        level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "oldest_revision", b"oldest_revision", "policy", b"policy", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "level", b"level", "oldest_revision", b"oldest_revision", "policy", b"policy", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -345,6 +345,7 @@ def token_bytes(token: Token) -> bytes:
     """Encodes a token as the Token of types.proto."""
     return types_pb2.Token(
         cluster_id=token.cluster_id,
+        incarnation=token.incarnation,
         entries=[types_pb2.TokenEntry(start=s, end=e, group=g, index=i) for s, e, g, i in token.entries],
     ).SerializeToString()
 
@@ -358,7 +359,7 @@ def token_from_bytes(data: bytes) -> Token:
     if len(message.entries) > ENTRIES_MAX:
         count = len(message.entries)
         raise BadTokenError(f"a token can hold at most {ENTRIES_MAX} entries, this one has {count}")
-    return Token(message.cluster_id, map(token_entry, message.entries))
+    return Token(message.cluster_id, map(token_entry, message.entries), message.incarnation)
 
 
 # ---- watches -----------------------------------------------------------------------------
@@ -384,7 +385,12 @@ def watch_start(
     )
     if point is not None:
         getattr(start, "from").CopyFrom(
-            pb.WatchPoint(group=point.group, revision=point.revision, cluster_id=point.cluster_id)
+            pb.WatchPoint(
+                group=point.group,
+                revision=point.revision,
+                cluster_id=point.cluster_id,
+                incarnation=point.incarnation,
+            )
         )
     return pb.WatchRequest(watch=watch, start=start, packed=True).SerializeToString()
 

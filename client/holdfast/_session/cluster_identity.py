@@ -1,8 +1,10 @@
-"""Recognises nodes of another cluster, and a cluster that was replaced by another.
+"""Recognises nodes of another cluster, a cluster that was replaced by another, and a new incarnation.
 
 A new cluster at the same addresses has none of the data that the session has seen and written. So its nodes
 are rejected one by one. Once a majority of the nodes belongs to another cluster, the old one cannot return by
 itself. Calls then fail immediately with an explanation, instead of retrying until their deadline.
+
+A cluster that was created again under its old name is a new incarnation. The session follows it.
 """
 
 from __future__ import annotations
@@ -10,19 +12,19 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from holdfast.errors import ClientUnusableError, Reason, error
-from holdfast.token import Token
+from holdfast.token import Token, other_origin
 
 
 class ClusterIdentity:
     """Which cluster a session belongs to, and which addresses belong to another one now."""
 
     def __init__(self) -> None:
-        self._others: dict[str, str] = {}  # address -> the other cluster; cleared when a node of ours answers
+        # By address, of rejected nodes. Cleared when a node of ours answers.
+        self._others: dict[str, str] = {}
+        self._incarnations: dict[str, int] = {}
 
-    def check(self, token: Token, cluster_id: str, address: str) -> None:
-        """Raises HoldfastError (refused) if the node at `address` belongs to another cluster than the
-        token.
-        """
+    def check(self, token: Token, cluster_id: str, address: str, incarnation: int = 0) -> None:
+        """Raises HoldfastError (refused) if the node at `address` does not fit the token."""
         if token.cluster_id and token.cluster_id != cluster_id:
             self._others[address] = cluster_id
             message = (
@@ -30,8 +32,24 @@ class ClusterIdentity:
                 f" but the session's token to cluster {token.cluster_id!r}"
             )
             raise error(Reason.BAD_TOKEN, message)
-        token.cluster_id = cluster_id
+        if origin := other_origin(token.cluster_id, token.incarnation, cluster_id, incarnation):
+            self._incarnations[address] = incarnation
+            raise error(Reason.BAD_TOKEN, f"the session's token is of {origin}")
+        token.cluster_id, token.incarnation = cluster_id, incarnation or token.incarnation
         self._others.clear()
+        self._incarnations.clear()
+
+    def is_successor(self, token: Token, address: str, nodes: Mapping[int, str]) -> bool:
+        """Whether the rejected node at `address` is of an incarnation that has replaced the token's.
+
+        Incarnations are numbered by the wall clock. So a lower one counts only if most nodes have it: the
+        clock was wrong. Otherwise it is a node that was left running.
+        """
+        found = self._incarnations.get(address)
+        if found is None or address in self._others:
+            return False
+        alike = sum(self._incarnations.get(other) == found for other in nodes.values())
+        return found > token.incarnation or 2 * alike > len(nodes)
 
     def replacement_error(
         self, token: Token, nodes: Callable[[], Mapping[int, str]]

@@ -65,6 +65,10 @@ class Router:
         ahead = [shard for shard in self.map.shards if newer.group(shard.group) is None]
         return self._adopt(newer.overlaid(ahead) if ahead else newer, now)
 
+    def forget_map(self) -> None:
+        """Forgets all shards and leaders: in a new incarnation, epochs and group ids mean something else."""
+        self._adopt(ShardMap(0, ()), 0.0)
+
     def learn_shards(self, shards: Iterable[Shard], now: float) -> tuple[Shard, ...]:
         """Adds the map entries of an answer. Returns the shards of newly discovered groups."""
         fresh = [shard for shard in shards if self.map.group(shard.group) is None]

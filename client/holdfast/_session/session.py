@@ -30,6 +30,7 @@ from holdfast._session import retry
 from holdfast._session.call import SESSION, WRITE, Call, HedgedRead
 from holdfast._session.channels import Channels
 from holdfast._session.cluster_identity import ClusterIdentity
+from holdfast._session.deadlines import Deadlines
 from holdfast._session.group_clocks import GroupClocks
 from holdfast._session.map_refresh import MapRefresh
 from holdfast._session.retry_queue import RetryQueue
@@ -42,7 +43,6 @@ from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import BadTokenError, Token
 from holdfast.types import Level, Outcome, Served
 
-SWEEP_S_MIN: Final = 0.01  # precision of deadlines
 CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a stream
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
 LINEARIZABLE: Final = int(Level.LINEARIZABLE)
@@ -75,8 +75,7 @@ class Session:
         self._budget = retry.RetryBudget()
         self.log = SessionLog(lambda: [*self._writes.values(), *self._reads.values()])
         self._random = random.Random(self.id)
-        self._sweep_timer: asyncio.TimerHandle | None = None
-        self._sweep_at = float("inf")
+        self._deadlines = Deadlines((self._writes, self._reads), self._expire)
         self._connect_at = 0.0
         self._not_after = (0, b"")  # the last one and its encoding; writes of one turn share it
         self._closing: asyncio.Task[None] | None = None
@@ -110,8 +109,7 @@ class Session:
         self.closed = True
         if self.process.is_inherited:
             return  # the connections belong to the parent process, which continues to use them
-        if self._sweep_timer is not None:
-            self._sweep_timer.cancel()
+        self._deadlines.cancel()
         self.streams.clear()
         self.log.close()
         for task in list(self._tasks):
@@ -163,8 +161,8 @@ class Session:
         call = Call(self._loop, sequence, namespace, where, key, kind, level, now, deadline, table, is_place)
         call.paced = paced
         table[sequence] = call
-        if deadline < self._sweep_at:
-            self._arm_sweep(deadline)
+        if deadline < self._deadlines.next_at:
+            self._deadlines.arm(deadline)
         if not (self._retry_queue.retried_writes and level == WRITE and self._retry_queue.block(call)):
             self._route(call, now)
         return call
@@ -226,11 +224,13 @@ class Session:
     def on_welcome(self, stream: NodeStream, welcome: Any) -> None:
         """Learns the cluster's id, the map and the groups' clocks, then sends the calls that waited."""
         try:
-            self._identity.check(self.token, welcome.cluster_id, stream.address)
+            self._identity.check(self.token, welcome.cluster_id, stream.address, welcome.incarnation)
         except HoldfastError as wrong:
             if not self._first_welcome.done():
                 self._first_welcome.set_exception(wrong)
                 self._first_welcome.exception()  # marks it as retrieved: connect() may have given up already
+            elif self.streams.ready() == [stream]:  # no node of the session's own incarnation answers
+                self._follow_incarnation(stream.address, welcome)
             raise
         self.streams.add_ready(stream)
         self.log.connected(stream.node, stream.address)
@@ -243,6 +243,24 @@ class Session:
             self._first_welcome.set_result(None)
         waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)
+
+    def _follow_incarnation(self, address: str, welcome: Any) -> None:
+        """Starts over if the cluster was created again. It would not recognise a repeated write."""
+        if not self._identity.is_successor(self.token, address, self.router.nodes()):
+            return
+        why = f"cluster {welcome.cluster_id!r} was created again, as incarnation {welcome.incarnation}"
+        self.log.new_session(why)
+        for call in list(self._writes.values()):
+            call.encoded = b""  # its not_after is of a clock that no longer exists
+            if call.in_doubt or call.frame is not None:
+                self._fail(call, error(Reason.STOPPED, why, outcome=Outcome.UNKNOWN))
+        self.id = os.urandom(16)
+        self.token, self.token_full = Token(welcome.cluster_id, incarnation=welcome.incarnation), False
+        self._group_clocks = GroupClocks(wall_ahead_ms())
+        self.router.forget_map()
+        self.learn_map(wire.shard_map(welcome.map))
+        for stream in self.streams.by_address.values():
+            stream.abandon(why)  # it has sent the old id
 
     def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
         """Sends the calls that waited for the welcome to other nodes."""
@@ -432,28 +450,8 @@ class Session:
             return
         call.set_exception(failure.under(call.final_outcome(failure)))
 
-    # ---- deadlines ----
-
-    def _arm_sweep(self, deadline: float) -> None:
-        if self._sweep_timer is not None:
-            self._sweep_timer.cancel()
-        self._sweep_at = max(deadline, self._loop.time() + SWEEP_S_MIN)
-        self._sweep_timer = self._loop.call_at(self._sweep_at, self._sweep)
-
-    def _sweep(self) -> None:
-        """Fails calls past their deadline, removes finished ones, and waits for the next deadline."""
-        self._sweep_timer, self._sweep_at = None, float("inf")
-        now, earliest = self._loop.time(), float("inf")
-        for table in (self._writes, self._reads):
-            for call in list(table.values()):
-                if call.done():
-                    table.pop(call.sequence, None)
-                elif call.deadline <= now:
-                    self._fail(call, call.deadline_error(self._connection_failure))
-                elif call.deadline < earliest:
-                    earliest = call.deadline
-        if earliest < float("inf"):
-            self._arm_sweep(earliest)
+    def _expire(self, call: Call) -> None:
+        self._fail(call, call.deadline_error(self._connection_failure))
 
     # ---- the shard map ----
 

@@ -93,6 +93,11 @@ class SessionLog:
         text = "lost node %d at %s (%s); sending its %s to others"
         self._write(logging.WARNING, f"lost {address}", text, node, address, _line(why), _number(operations))
 
+    def new_session(self, why: str) -> None:
+        """The session starts over."""
+        self._epoch = 0
+        self._write(logging.WARNING, "new session", "%s; continuing with a new session", why)
+
     def leaving(self, node: int, address: str, operations: int) -> None:
         """The node has announced that it shuts down."""
         text = "node %d at %s is shutting down; sending its %s to others"

@@ -667,6 +667,8 @@ class Welcome(_message.Message):
     STAMPS_FIELD_NUMBER: _builtins.int
     FRAMES_IN_FLIGHT_MAX_FIELD_NUMBER: _builtins.int
     ANSWERS_PINGS_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Which cluster this is."""
     node: _builtins.int
@@ -675,6 +677,12 @@ class Welcome(_message.Message):
     """How many frames of this stream may be unanswered at the same time."""
     answers_pings: _builtins.bool
     """Whether the node answers pings."""
+    feature_level: _builtins.int
+    """The active feature level of the cluster. Send nothing that needs a higher one, whatever the node's version."""
+    incarnation: _builtins.int
+    """Changes when a cluster of this name is created again: sessions, tokens, watch points and shard maps of another
+    incarnation mean nothing here. 0: the node runs release 0.1.0.
+    """
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -692,10 +700,12 @@ class Welcome(_message.Message):
         stamps: _abc.Iterable[Global___GroupStamp] | None = ...,
         frames_in_flight_max: _builtins.int = ...,
         answers_pings: _builtins.bool = ...,
+        feature_level: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "frames_in_flight_max", b"frames_in_flight_max", "map", b"map", "node", b"node", "stamps", b"stamps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "stamps", b"stamps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1899,6 +1909,7 @@ class WatchPoint(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     revision: _builtins.int
     """The last revision that was seen."""
@@ -1906,16 +1917,19 @@ class WatchPoint(_message.Message):
     """The cluster of this point. A point of another cluster is answered COMPACTED, because its revisions mean
     nothing here. Empty: not known, as in points of older releases.
     """
+    incarnation: _builtins.int
+    """The incarnation of that cluster, see Welcome. A point of another one is answered COMPACTED. 0: not known."""
     def __init__(
         self,
         *,
         group: _builtins.int = ...,
         revision: _builtins.int = ...,
         cluster_id: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "group", b"group", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "group", b"group", "incarnation", b"incarnation", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1949,11 +1963,14 @@ class WatchResponse(_message.Message):
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     ALSO_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     started: _builtins.bool
     """Set in the first response to a start."""
     caught_up: _builtins.bool
     """The snapshot is complete. Changes follow."""
+    feature_level: _builtins.int
+    """With `started`: the active feature level of the cluster, see Welcome."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """All events of each revision: they are never split over responses."""
@@ -1984,10 +2001,11 @@ class WatchResponse(_message.Message):
         caught_up: _builtins.bool = ...,
         cancelled: _types_pb2.Error | None = ...,
         also: _abc.Iterable[Global___WatchResponse] | None = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "point", b"point", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "started", b"started", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -168,6 +168,7 @@ class Node(_message.Message):
     BUSY_PERCENT_FIELD_NUMBER: _builtins.int
     HEARD_MS_AGO_FIELD_NUMBER: _builtins.int
     UNCOUNTED_SHARDS_FIELD_NUMBER: _builtins.int
+    PEER_PORT_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """gRPC address, HOST:PORT."""
@@ -206,6 +207,8 @@ class Node(_message.Message):
     """
     uncounted_shards: _builtins.int
     """How many of its shards `bytes` lacks, because no leader has reported their size yet."""
+    peer_port: _builtins.int
+    """The port at which other nodes connect to it. 0: the port of `address` + 10000."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -231,10 +234,11 @@ class Node(_message.Message):
         busy_percent: _builtins.int = ...,
         heard_ms_ago: _builtins.int = ...,
         uncounted_shards: _builtins.int = ...,
+        peer_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "labels", b"labels", "leaders", b"leaders", "pid", b"pid", "replicas", b"replicas", "state", b"state", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "labels", b"labels", "leaders", b"leaders", "peer_port", b"peer_port", "pid", b"pid", "replicas", b"replicas", "state", b"state", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -964,6 +968,8 @@ class JoinClusterRequest(_message.Message):
     WEIGHT_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
+    PEER_PORT_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Addresses at which the node will serve gRPC and HTTP, HOST:PORT."""
     http: _builtins.str
@@ -972,6 +978,10 @@ class JoinClusterRequest(_message.Message):
     """0: 100."""
     incarnation: _builtins.int
     version: _builtins.str
+    program_level: _builtins.int
+    """The highest feature level that its program knows. It must not be below the cluster's."""
+    peer_port: _builtins.int
+    """As in Node. Other values than 0 need feature level 1."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -984,10 +994,12 @@ class JoinClusterRequest(_message.Message):
         weight: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         version: _builtins.str = ...,
+        program_level: _builtins.int = ...,
+        peer_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "incarnation", b"incarnation", "labels", b"labels", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "incarnation", b"incarnation", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1003,11 +1015,16 @@ class JoinClusterResponse(_message.Message):
     MAP_FIELD_NUMBER: _builtins.int
     PLACEMENT_FIELD_NUMBER: _builtins.int
     PLACEMENT_GROUP_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node: _builtins.int
     """The node's id from now on."""
     placement_group: _builtins.int
-    """The node's id."""
+    """The id of the placement group."""
+    feature_level: _builtins.int
+    """The active feature level, and the incarnation of the cluster (0 at level 0)."""
+    incarnation: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
         """All nodes of the cluster, including this one."""
@@ -1027,10 +1044,12 @@ class JoinClusterResponse(_message.Message):
         map: _cache_pb2.ShardMap | None = ...,
         placement: _abc.Iterable[_types_pb2.Replica] | None = ...,
         placement_group: _builtins.int = ...,
+        feature_level: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "map", b"map", "node", b"node", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level", "incarnation", b"incarnation", "map", b"map", "node", b"node", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1814,3 +1833,174 @@ class Proposal(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Proposal: _TypeAlias = Proposal  # noqa: Y015
+
+@_typing.final
+class GetUpgradeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetUpgradeRequest: _TypeAlias = GetUpgradeRequest  # noqa: Y015
+
+@_typing.final
+class GetUpgradeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPGRADE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def upgrade(self) -> Global___Upgrade: ...
+    def __init__(
+        self,
+        *,
+        upgrade: Global___Upgrade | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["upgrade", b"upgrade"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["upgrade", b"upgrade"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetUpgradeResponse: _TypeAlias = GetUpgradeResponse  # noqa: Y015
+
+@_typing.final
+class FinalizeUpgradeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalizeUpgradeRequest: _TypeAlias = FinalizeUpgradeRequest  # noqa: Y015
+
+@_typing.final
+class FinalizeUpgradeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPGRADE_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    changed: _builtins.bool
+    """False: the level was active before."""
+    @_builtins.property
+    def upgrade(self) -> Global___Upgrade:
+        """The state after the call."""
+
+    def __init__(
+        self,
+        *,
+        upgrade: Global___Upgrade | None = ...,
+        changed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["upgrade", b"upgrade"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "upgrade", b"upgrade"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalizeUpgradeResponse: _TypeAlias = FinalizeUpgradeResponse  # noqa: Y015
+
+@_typing.final
+class Upgrade(_message.Message):
+    """The feature levels of a cluster. A level is a set of formats and rules that older programs do not know."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACTIVE_LEVEL_FIELD_NUMBER: _builtins.int
+    NEXT_LEVEL_FIELD_NUMBER: _builtins.int
+    BRINGS_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    GROUPS_BEHIND_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    active_level: _builtins.int
+    next_level: _builtins.int
+    """The highest level that the program of any node knows. Equal to active_level: there is nothing to finalize."""
+    incarnation: _builtins.int
+    """See Welcome."""
+    @_builtins.property
+    def brings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What next_level adds, for people."""
+
+    @_builtins.property
+    def waits_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What prevents finalizing now, for people. Empty: nothing."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeNode]: ...
+    @_builtins.property
+    def groups_behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Shards that have not applied active_level yet. They do as soon as they have a leader."""
+
+    def __init__(
+        self,
+        *,
+        active_level: _builtins.int = ...,
+        next_level: _builtins.int = ...,
+        brings: _abc.Iterable[_builtins.str] | None = ...,
+        waits_for: _abc.Iterable[_builtins.str] | None = ...,
+        nodes: _abc.Iterable[Global___UpgradeNode] | None = ...,
+        groups_behind: _abc.Iterable[_builtins.int] | None = ...,
+        incarnation: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_level", b"active_level", "brings", b"brings", "groups_behind", b"groups_behind", "incarnation", b"incarnation", "next_level", b"next_level", "nodes", b"nodes", "waits_for", b"waits_for"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Upgrade: _TypeAlias = Upgrade  # noqa: Y015
+
+@_typing.final
+class UpgradeNode(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    UP_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
+    STORED_LEVEL_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    address: _builtins.str
+    up: _builtins.bool
+    version: _builtins.str
+    """Version of its program. Empty: not known."""
+    program_level: _builtins.int
+    """The highest level that its program knows. Absent: not known."""
+    stored_level: _builtins.int
+    """Programs below this level refuse its data directory. Absent: not known."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        up: _builtins.bool = ...,
+        version: _builtins.str = ...,
+        program_level: _builtins.int | None = ...,
+        stored_level: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_program_level", b"_program_level", "_stored_level", b"_stored_level", "program_level", b"program_level", "stored_level", b"stored_level"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_program_level", b"_program_level", "_stored_level", b"_stored_level", "address", b"address", "id", b"id", "program_level", b"program_level", "stored_level", b"stored_level", "up", b"up", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__program_level: _TypeAlias = _typing.Literal["program_level"]  # noqa: Y015
+    _WhichOneofArgType__program_level: _TypeAlias = _typing.Literal["_program_level", b"_program_level"]  # noqa: Y015
+    _WhichOneofReturnType__stored_level: _TypeAlias = _typing.Literal["stored_level"]  # noqa: Y015
+    _WhichOneofArgType__stored_level: _TypeAlias = _typing.Literal["_stored_level", b"_stored_level"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__program_level) -> _WhichOneofReturnType__program_level | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stored_level) -> _WhichOneofReturnType__stored_level | None: ...
+
+Global___UpgradeNode: _TypeAlias = UpgradeNode  # noqa: Y015

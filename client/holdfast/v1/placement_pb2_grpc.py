@@ -145,6 +145,16 @@ class PlacementStub:
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.ExplainPlanningRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_placement__pb2.ExplainPlanningResponse.FromString,
                 _registered_method=True)
+        self.GetUpgrade = channel.unary_unary(
+                '/holdfast.v1.Placement/GetUpgrade',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.GetUpgradeRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.GetUpgradeResponse.FromString,
+                _registered_method=True)
+        self.FinalizeUpgrade = channel.unary_unary(
+                '/holdfast.v1.Placement/FinalizeUpgrade',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.FinalizeUpgradeRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.FinalizeUpgradeResponse.FromString,
+                _registered_method=True)
 
 
 class PlacementServicer:
@@ -309,6 +319,21 @@ class PlacementServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetUpgrade(self, request, context):
+        """The active feature level, the programs of all nodes, and what a higher level waits for.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FinalizeUpgrade(self, request, context):
+        """Activates the highest feature level that all nodes know. Older programs cannot be used afterwards. Refused
+        while a node is down. Safe to repeat.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PlacementServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -421,6 +446,16 @@ def add_PlacementServicer_to_server(servicer, server):
                     servicer.ExplainPlanning,
                     request_deserializer=holdfast_dot_v1_dot_placement__pb2.ExplainPlanningRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_placement__pb2.ExplainPlanningResponse.SerializeToString,
+            ),
+            'GetUpgrade': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetUpgrade,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.GetUpgradeRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.GetUpgradeResponse.SerializeToString,
+            ),
+            'FinalizeUpgrade': grpc.unary_unary_rpc_method_handler(
+                    servicer.FinalizeUpgrade,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.FinalizeUpgradeRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.FinalizeUpgradeResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1018,6 +1053,60 @@ class Placement:
             '/holdfast.v1.Placement/ExplainPlanning',
             holdfast_dot_v1_dot_placement__pb2.ExplainPlanningRequest.SerializeToString,
             holdfast_dot_v1_dot_placement__pb2.ExplainPlanningResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetUpgrade(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/GetUpgrade',
+            holdfast_dot_v1_dot_placement__pb2.GetUpgradeRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.GetUpgradeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FinalizeUpgrade(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/FinalizeUpgrade',
+            holdfast_dot_v1_dot_placement__pb2.FinalizeUpgradeRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.FinalizeUpgradeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -87,6 +87,12 @@ class PlacementStub:
     SetPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetPlanningRequest, _placement_pb2.SetPlanningResponse]
     ExplainPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ExplainPlanningRequest, _placement_pb2.ExplainPlanningResponse]
     """What the planner would do now, with reasons. Also why it does nothing."""
+    GetUpgrade: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetUpgradeRequest, _placement_pb2.GetUpgradeResponse]
+    """The active feature level, the programs of all nodes, and what a higher level waits for."""
+    FinalizeUpgrade: _grpc.UnaryUnaryMultiCallable[_placement_pb2.FinalizeUpgradeRequest, _placement_pb2.FinalizeUpgradeResponse]
+    """Activates the highest feature level that all nodes know. Older programs cannot be used afterwards. Refused
+    while a node is down. Safe to repeat.
+    """
 
 @_typing.type_check_only
 class PlacementAsyncStub(PlacementStub):
@@ -147,6 +153,12 @@ class PlacementAsyncStub(PlacementStub):
     SetPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetPlanningRequest, _placement_pb2.SetPlanningResponse]  # type: ignore[assignment]
     ExplainPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.ExplainPlanningRequest, _placement_pb2.ExplainPlanningResponse]  # type: ignore[assignment]
     """What the planner would do now, with reasons. Also why it does nothing."""
+    GetUpgrade: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetUpgradeRequest, _placement_pb2.GetUpgradeResponse]  # type: ignore[assignment]
+    """The active feature level, the programs of all nodes, and what a higher level waits for."""
+    FinalizeUpgrade: _aio.UnaryUnaryMultiCallable[_placement_pb2.FinalizeUpgradeRequest, _placement_pb2.FinalizeUpgradeResponse]  # type: ignore[assignment]
+    """Activates the highest feature level that all nodes know. Older programs cannot be used afterwards. Refused
+    while a node is down. Safe to repeat.
+    """
 
 class PlacementServicer(metaclass=_abc_1.ABCMeta):
     """Any node answers these calls."""
@@ -336,5 +348,23 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.ExplainPlanningResponse, _abc.Awaitable[_placement_pb2.ExplainPlanningResponse]]:
         """What the planner would do now, with reasons. Also why it does nothing."""
+
+    @_abc_1.abstractmethod
+    def GetUpgrade(
+        self,
+        request: _placement_pb2.GetUpgradeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.GetUpgradeResponse, _abc.Awaitable[_placement_pb2.GetUpgradeResponse]]:
+        """The active feature level, the programs of all nodes, and what a higher level waits for."""
+
+    @_abc_1.abstractmethod
+    def FinalizeUpgrade(
+        self,
+        request: _placement_pb2.FinalizeUpgradeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.FinalizeUpgradeResponse, _abc.Awaitable[_placement_pb2.FinalizeUpgradeResponse]]:
+        """Activates the highest feature level that all nodes know. Older programs cannot be used afterwards. Refused
+        while a node is down. Safe to repeat.
+        """
 
 def add_PlacementServicer_to_server(servicer: PlacementServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

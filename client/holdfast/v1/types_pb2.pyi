@@ -129,7 +129,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     the namespace's hashing; fetch it with GetMap.
     """
     REASON_BAD_TOKEN: _Reason.ValueType  # 17
-    """The token belongs to another cluster, or cannot be read."""
+    """The token belongs to another cluster or incarnation, or cannot be read."""
     REASON_WRONG_TYPE: _Reason.ValueType  # 18
     """The stored value does not fit the operation, such as Increment on a value that is not a number."""
     REASON_TOO_MANY_KEYS: _Reason.ValueType  # 19
@@ -186,7 +186,7 @@ REASON_CROSS_SHARD: Reason.ValueType  # 16
 the namespace's hashing; fetch it with GetMap.
 """
 REASON_BAD_TOKEN: Reason.ValueType  # 17
-"""The token belongs to another cluster, or cannot be read."""
+"""The token belongs to another cluster or incarnation, or cannot be read."""
 REASON_WRONG_TYPE: Reason.ValueType  # 18
 """The stored value does not fit the operation, such as Increment on a value that is not a number."""
 REASON_TOO_MANY_KEYS: Reason.ValueType  # 19
@@ -304,8 +304,11 @@ class Token(_message.Message):
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     ENTRIES_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """The cluster that made it. A token of another cluster is BAD_TOKEN."""
+    incarnation: _builtins.int
+    """The incarnation of that cluster, see Welcome. A token of another one is BAD_TOKEN. 0: not known, not checked."""
     @_builtins.property
     def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___TokenEntry]: ...
     def __init__(
@@ -313,10 +316,11 @@ class Token(_message.Message):
         *,
         cluster_id: _builtins.str = ...,
         entries: _abc.Iterable[Global___TokenEntry] | None = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "entries", b"entries"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "entries", b"entries", "incarnation", b"incarnation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

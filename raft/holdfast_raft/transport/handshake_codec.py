@@ -31,6 +31,7 @@ class Hello(NamedTuple):
         address: the address for clients.
         peer_address: the address for other nodes.
         met: the incarnation of the receiver, if the sender has met it. Otherwise 0.
+        program_level: the highest feature level that the sender's program knows.
     """
 
     cluster_id: str
@@ -45,6 +46,7 @@ class Hello(NamedTuple):
     address: str = ""
     peer_address: str = ""
     met: int = 0
+    program_level: int = 0
 
 
 class Goodbye(NamedTuple):

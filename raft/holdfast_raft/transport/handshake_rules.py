@@ -43,6 +43,11 @@ class RefusedError(Exception):
 class KnownNodes(Protocol):
     """The incarnations of the nodes in the cluster; kept in the data directory."""
 
+    @property
+    def active_level(self) -> int:
+        """The feature level that the program of every node must know."""
+        ...
+
     def admit(self, node: int, incarnation: int) -> bool:
         """Whether a node with this incarnation belongs to the cluster."""
         ...
@@ -69,6 +74,11 @@ class HandshakeRules:
             return f"node {hello.node} is of cluster {hello.cluster_id!r}, not of {self.hello.cluster_id!r}"
         if hello.node not in self._peers:
             return f"node {hello.node} is not a peer of node {self.hello.node}"
+        if hello.program_level < self._known.active_level:
+            return (
+                f"node {hello.node} runs version {hello.version!r}, which does not know the cluster's feature"
+                f" level {self._known.active_level}: install version {self.hello.version} on it"
+            )
         if not self._known.admit(hello.node, hello.incarnation):
             return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted"
         return ""

@@ -47,8 +47,8 @@ CHECK_SECONDS = 1.0
 class PeerListener(Protocol):
     """The node, as the transport reports to it about peers."""
 
-    def peer_moved(self, node: int, address: str) -> None:
-        """A peer has reported its address for clients. It may be the known one."""
+    def peer_moved(self, node: int, address: str, peer_address: str) -> None:
+        """A peer has reported its addresses for clients and for nodes. They may be the known ones."""
         ...
 
     def identity_taken(self, why: str) -> None:
@@ -279,7 +279,7 @@ class TcpTransport:
 
     def _report_address(self, hello: Hello) -> None:
         if hello.address:
-            self._listener.peer_moved(hello.node, hello.address)
+            self._listener.peer_moved(hello.node, hello.address, hello.peer_address)
 
     def _reported_address(self, peer: int) -> str:
         """The peer address that a connected peer has reported. '': it is not connected."""

@@ -82,6 +82,7 @@ class Hello(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     PEER_ADDRESS_FIELD_NUMBER: _builtins.int
     MET_FIELD_NUMBER: _builtins.int
+    PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node: _builtins.int
     incarnation: _builtins.int
@@ -104,6 +105,8 @@ class Hello(_message.Message):
     peer_address: _builtins.str
     met: _builtins.int
     """The incarnation of the receiver when the sender met it. 0: they have not met, or an older version."""
+    program_level: _builtins.int
+    """The highest feature level that the sender's program knows."""
     def __init__(
         self,
         *,
@@ -119,10 +122,11 @@ class Hello(_message.Message):
         address: _builtins.str = ...,
         peer_address: _builtins.str = ...,
         met: _builtins.int = ...,
+        program_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "cluster_id", b"cluster_id", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "cluster_id", b"cluster_id", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,7 +22,7 @@ from holdfast_node.placement.commands import Command
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock
 
-from tests.sim.cluster import Cluster, SimNode
+from tests.sim.cluster import Cluster, SimNode, StoredLevel
 from tests.unit.holdfast_node.scripted import encode, get, put
 
 SOURCE, LEFT, RIGHT = 2, 10, 11
@@ -58,6 +58,7 @@ class Core(SimNode):
             self.cluster.beginning,
             saved_metadata=self.metadata,
             figures=Quiet(),
+            levels=StoredLevel(),
         )
         if self.creates:
             core.create_initial_replicas()
@@ -77,7 +78,7 @@ class Core(SimNode):
     def save_metadata(self, metadata: ClusterMetadata) -> None:
         self.metadata = metadata
 
-    def set_peers(self, addresses: dict[int, str]) -> None: ...
+    def peers_changed(self) -> None: ...
 
     def make_shard(self, core: NodeCore, entry: Any, state: State | None) -> Shard:
         space = core.namespaces.get(entry.namespace)

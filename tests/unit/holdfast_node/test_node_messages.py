@@ -25,6 +25,7 @@ from holdfast_node.node_messages import (
     RetireOrder,
     SealOrder,
     SnapshotOrder,
+    StoreLevelOrder,
     TransferOrder,
     UnsealOrder,
 )
@@ -66,6 +67,7 @@ ORDERS: tuple[Order, ...] = (
     SnapshotOrder(2),
     RetireOrder(3),
     DropCopyOrder(4),
+    StoreLevelOrder(1),
     TransferOrder(2, 3),
     CreateOrder("jobs", TARGET),
     CopyOrder(7, "devices", TARGET, 2, (1, 2), 1 << 33, UNITS),

@@ -71,6 +71,8 @@ class Recorder:
 class Members:
     """The nodes of the cluster: node n has the incarnation n * 1000. Tests replace the methods."""
 
+    active_level = 0
+
     def admit(self, node: int, incarnation: int) -> bool:
         return incarnation == node * 1000
 
@@ -105,7 +107,7 @@ class Node:
         )
         self.transport.attach(self.seen)
 
-    def peer_moved(self, node: int, address: str) -> None:
+    def peer_moved(self, node: int, address: str, peer_address: str) -> None:
         self.addresses.append((node, address))
 
     def identity_taken(self, why: str) -> None:

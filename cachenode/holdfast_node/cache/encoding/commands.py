@@ -21,7 +21,7 @@ from google.protobuf.message import DecodeError as WireError
 from holdfast.units import Units
 from holdfast.v1 import types_pb2
 
-from holdfast_node import limits
+from holdfast_node import feature_levels, limits
 from holdfast_node.cache.encoding.bounds import (
     DecodeError,
 )
@@ -42,6 +42,7 @@ from holdfast_node.v1 import command_pb2 as stored
 # Kinds of entries: the first byte of an entry. Numbers are never reused.
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
+RAISE_LEVEL = 9
 VERSION = 1
 # The version of a BATCH for a hashed namespace.
 PLACED_VERSION = 2
@@ -72,6 +73,7 @@ class Entry(NamedTuple):
     policy: Policy | None = None
     seal: Seal | None = None
     plan: int = 0
+    level: int = 0
 
 
 # ---- entries -----------------------------------------------------------------------------------------
@@ -111,6 +113,12 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     if problem:
         raise ValueError(problem)
     return _CONTAINER.pack(SET_POLICY, VERSION, stamp_ms) + policy_message(policy).SerializeToString()
+
+
+def encode_level(stamp_ms: int, level: int) -> bytes:
+    """An entry that raises the group's feature level."""
+    payload = stored.RaiseLevel(level=level).SerializeToString()
+    return _CONTAINER.pack(RAISE_LEVEL, VERSION, stamp_ms) + payload
 
 
 def encode_seal(stamp_ms: int, seal: Seal) -> bytes:
@@ -241,6 +249,11 @@ def _set_policy(stamp_ms: int, payload: bytes) -> Entry:
     return Entry(SET_POLICY, stamp_ms, policy=policy_of(stored.Policy.FromString(payload)))
 
 
+def _raise_level(stamp_ms: int, payload: bytes) -> Entry:
+    level = feature_levels.known(stored.RaiseLevel.FromString(payload).level)
+    return Entry(RAISE_LEVEL, stamp_ms, level=level)
+
+
 def _seal(stamp_ms: int, payload: bytes) -> Entry:
     seal = seal_of(stored.Seal.FromString(payload))
     return Entry(SEAL, stamp_ms, seal=seal, plan=seal.plan)
@@ -271,6 +284,7 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (SEAL, VERSION): _seal,
     (ABORT, VERSION): _abort,
     (UNSEAL, VERSION): _unseal,
+    (RAISE_LEVEL, VERSION): _raise_level,
 }
 
 

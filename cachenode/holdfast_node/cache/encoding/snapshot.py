@@ -19,6 +19,7 @@ from collections.abc import Iterator
 
 from google.protobuf.message import DecodeError as WireError
 
+from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
 from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
 from holdfast_node.cache.keyspace.history import ClosedLine, change_of
@@ -34,6 +35,8 @@ from holdfast_node.v1 import snapshot_pb2 as pb
 FORMAT = 2
 SIFTING_FORMAT = 3
 """Used while inherited events are still being filtered. An older release would trim the history too early."""
+LEVEL_FORMAT = 4
+"""Used above feature level 0. The level in the head then says what else the chunks may contain."""
 # Bounds of a chunk with many small items.
 _APPLIED_PER_CHUNK = 1000
 _EVENTS_PER_CHUNK = 1000
@@ -61,6 +64,7 @@ class Image:
         self.stamp_ms = space.stamp_ms
         self.policy = space.policy
         self.hand = space.hand
+        self.level = space.level
         self.sealed, self.max_aborted_plan = seal_state.sealed, seal_state.max_aborted_plan
         self.oldest_revision = space.history.oldest_revision
         self.ancestors = space.history.groups
@@ -134,7 +138,8 @@ class Image:
 
     def _head(self) -> pb.Head:
         head = pb.Head(
-            format=SIFTING_FORMAT if self.sift_entries else FORMAT,
+            format=LEVEL_FORMAT if self.level else SIFTING_FORMAT if self.sift_entries else FORMAT,
+            level=self.level,
             revision=self.revision,
             stamp_ms=self.stamp_ms,
             policy=policy_message(self.policy),
@@ -187,6 +192,8 @@ class Image:
             self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
         )  # fmt: skip
         digest = hashlib.sha256(repr(facts).encode())
+        if self.level:  # at level 0 the digest is compared with that of release 0.1.0
+            digest.update(b"level %d" % self.level)
         for records in self._buckets_read():
             for part in _digest_parts(records):
                 digest.update(part)
@@ -348,11 +355,12 @@ class Builder:
             raise ValueError("the chunk has an unknown part; a newer release may have written it")
 
     def _take_head(self, head: pb.Head) -> None:
-        if head.format not in (FORMAT, SIFTING_FORMAT):
+        if not FORMAT <= head.format <= LEVEL_FORMAT:
             raise ValueError(
-                f"format {head.format} is not known; this release reads {FORMAT} and {SIFTING_FORMAT}"
+                f"format {head.format} is not known; this release reads {FORMAT} to {LEVEL_FORMAT}"
             )
         space = self.space
+        space.level = feature_levels.known(head.level)
         space.policy = policy_of(head.policy)
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms

@@ -31,13 +31,14 @@ class Keyspace:
     """Records, deadlines and history of one shard."""
 
     __slots__ = (
-        "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "history",
+        "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "history", "level",
         "new_events", "policy", "revision", "stamp_ms", "visits_left",
     )  # fmt: skip
 
     def __init__(self, policy: Policy) -> None:
         self.policy = policy
         self.revision = 0
+        self.level = 0  # see feature_levels.py
         self.stamp_ms = 0
         # Eviction continues with the first key at or after this one.
         self.hand = b""

@@ -158,6 +158,7 @@ def node_fields(node: Node) -> dict[str, Any]:
         "cordoned_until_ms": node.cordoned_until_ms,
         "draining": node.draining,
         "expected": node.expected,
+        "peer_port": node.peer_port,
     }
 
 

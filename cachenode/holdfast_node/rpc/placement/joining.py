@@ -26,6 +26,7 @@ from holdfast_node.data_directory import (
     new_incarnation,
     refuse_strangers,
 )
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.rpc import errors
 
@@ -68,10 +69,12 @@ async def settle(config: Config) -> tuple[Config, Joined | None]:
             f"data directory {config.data_dir} belongs to node {known.node} of cluster {known.cluster_id!r};"
             f" but {config.join} knows it as node {answer.node} of cluster {answer.cluster_id!r}"
         )
-    nodes = tuple(NodeMetadata(node.id, node.address, node.http, node.zone) for node in answer.nodes)
+    nodes = tuple(NodeMetadata(n.id, n.address, n.http, n.zone, n.peer_port) for n in answer.nodes)
     placement = tuple(replica.node for replica in answer.placement)
     map_ = map_of(answer.map)
-    news = ClusterMetadata(map_, nodes, placement, placement_group=answer.placement_group)
+    news = ClusterMetadata(
+        map_, nodes, placement, (), answer.placement_group, answer.feature_level, answer.incarnation
+    )
     log.info("node.joined cluster=%s node=%d", answer.cluster_id, answer.node)
     return (
         dataclasses.replace(config, cluster_id=answer.cluster_id, node=answer.node),
@@ -116,6 +119,8 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
         zone=config.zone,
         weight=config.weight,
         incarnation=incarnation,
+        program_level=LEVEL_MAX,
+        peer_port=config.advertised_peer_port,
     )
     problem = ""
     async with grpc.aio.insecure_channel(config.join, options=(("grpc.enable_http_proxy", 0),)) as channel:
@@ -132,7 +137,9 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
             except grpc.aio.AioRpcError as failure:
                 problem = str(errors.from_peer(failure, is_write=False))
                 if failure.code() in (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED):
-                    break
+                    raise JoinRefusedError(
+                        f"this node cannot join through {config.join}: {problem}"
+                    ) from None
                 await asyncio.sleep(PAUSE_S)
             else:
                 return answer

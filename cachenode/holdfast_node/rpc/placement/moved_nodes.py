@@ -21,6 +21,7 @@ import grpc
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.config import Config
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.rpc import errors
 
@@ -44,6 +45,7 @@ class AddressUpdates:
         *,
         is_connected: Callable[[int], bool],
         moved: Callable[[int, str], None],
+        level: Callable[[], int],
     ) -> None:
         """Does nothing yet.
 
@@ -53,12 +55,14 @@ class AddressUpdates:
             book: what it knows of the others.
             is_connected: whether a peer is.
             moved: called with the new address of a peer.
+            level: the active feature level.
         """
         self._config = config
         self._incarnation = incarnation
         self._book = book
         self._is_connected = is_connected
         self._moved = moved
+        self._level = level
         self._last_refusal = ""
 
     async def run(self) -> None:
@@ -67,7 +71,7 @@ class AddressUpdates:
         while True:
             await asyncio.sleep(pause)
             missing = self._missing()
-            has_moved = self._book.has_moved(self._config.node)
+            has_moved = self._has_moved()
             pause = PAUSE_S if (missing, has_moved) != before else min(2 * pause, PAUSE_LAST_S)
             before = missing, has_moved
             try:
@@ -77,6 +81,16 @@ class AddressUpdates:
                     await self._look_for(missing)
             except Exception:  # a defect, perhaps in a peer's answer; the next check may succeed
                 log.exception("node.whereabouts_failed")
+
+    def _has_moved(self) -> bool:
+        """Whether the placement group publishes an outdated address or peer port for this node."""
+        published = self._book.get(self._config.node)
+        has_other_port = published is not None and published.peer_port != self._peer_port()
+        return has_other_port or self._book.has_moved(self._config.node)
+
+    def _peer_port(self) -> int:
+        """The peer port to publish. At level 0 the placement group stores none."""
+        return self._config.advertised_peer_port if self._level() else 0
 
     def _missing(self) -> frozenset[int]:
         """Peers that this node is not connected to."""
@@ -94,6 +108,8 @@ class AddressUpdates:
             http=config.http_address,
             zone=config.zone,
             incarnation=self._incarnation,
+            program_level=LEVEL_MAX,
+            peer_port=self._peer_port(),
         )
         if await self._ask(
             config.address, "JoinCluster", request, pb.JoinClusterResponse, logs_refusals=True

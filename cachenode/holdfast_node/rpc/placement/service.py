@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import grpc
 from holdfast._shard_messages import map_message, shard_message
@@ -23,6 +23,9 @@ from holdfast_node.rpc import convert
 from holdfast_node.rpc.forward import Forwarder, was_forwarded
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, set_digest
+from holdfast_node.rpc.placement.leader import LeaderCalls
+from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.shard.shard import ShardFigures
 
@@ -35,19 +38,6 @@ _ROLES = {
     Role.LEADER: pb.ReplicaStatus.ROLE_LEADER,
     Role.STOPPED: pb.ReplicaStatus.ROLE_STOPPED,
 }
-
-
-class NodeView(NamedTuple):
-    """Another node, or this one, as this node sees it."""
-
-    id: int
-    address: str
-    http: str
-    zone: str
-    is_up: bool
-    pid: int
-    version: str
-    clock_offset_ms: int
 
 
 class Cluster(Protocol):
@@ -69,7 +59,9 @@ class PlacementService:
         self._cluster = cluster
         self._core = core
         self._forwarder = forwarder
-        self._admin = PlacementAdmin(served, core, forwarder)
+        leader = LeaderCalls(served, core, forwarder)
+        self._admin = PlacementAdmin(served, core, leader)
+        self._upgrade = UpgradeCalls(served, core, leader, cluster.nodes)
         self._digests = DigestComputer()
         self._polled_digests = PolledDigests(self._digests)
 
@@ -89,7 +81,7 @@ class PlacementService:
             )
             for name, (handle, request) in rows.items()
         }
-        methods |= self._admin.handlers()
+        methods |= self._admin.handlers() | self._upgrade.handlers()
         methods["WatchMap"] = grpc.unary_stream_rpc_method_handler(
             self.watch_map,
             request_deserializer=pb.WatchMapRequest.FromString,

@@ -194,6 +194,8 @@ class CacheStream:
             ],
             frames_in_flight_max=limits.FRAMES_IN_FLIGHT_MAX,
             answers_pings=True,
+            feature_level=served.feature_level,
+            incarnation=served.incarnation,
         )
 
     def _no_room(self, size_bytes: int, raw: private.RawStreamRequest) -> HoldfastError | None:
@@ -337,7 +339,7 @@ class CacheStream:
         token = None
         if level == Level.SESSION:
             try:
-                token = convert.token_of(raw.token, self._served.cluster_id)
+                token = convert.token_of(raw.token, self._served.cluster_id, self._served.incarnation)
             except HoldfastError as problem:
                 self._queue(Reply(frame, None, ops, problem))
                 return

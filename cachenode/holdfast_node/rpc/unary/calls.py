@@ -161,7 +161,7 @@ class Unary:
         """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
         call = _Call(asked, asked.session or self._session, self._served.now(), timeout_s, context)
         if asked.token is not None:
-            call.token = convert.token_of(asked.token, self._served.cluster_id)
+            call.token = convert.token_of(asked.token, self._served.cluster_id, self._served.incarnation)
         if not call.is_write or asked.session:
             return await self._until_done(call)
         self._sequence = sequence = asked.operation.sequence = self._sequence + 1
@@ -268,7 +268,9 @@ class Unary:
             level=answers.level,
             applied_index=answers.applied_index,
             age_ms=answers.age_ms if answers.HasField("age_ms") else None,
-            token=types.Token(cluster_id=served.cluster_id, entries=[answers.token]),
+            token=types.Token(
+                cluster_id=served.cluster_id, entries=[answers.token], incarnation=served.incarnation
+            ),
             stamp_ms=answers.stamp_ms,
         )
         return Answered(header, result)
@@ -325,7 +327,9 @@ class Unary:
             level=level or None,  # type: ignore[arg-type]
             applied_index=applied_index,
             age_ms=age_ms,
-            token=convert.token_message(served.cluster_id, shard.token_entry(applied_index)),
+            token=convert.token_message(
+                served.cluster_id, shard.token_entry(applied_index), served.incarnation
+            ),
             stamp_ms=served.stamp_ms(shard),
         )
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from holdfast.cli.admin import cluster_check
+from holdfast.cli.admin import cluster_check, cluster_upgrade
 from holdfast.cli.admin.plan_output import plan_fields
 from holdfast.cli.admin.problems import find_problems
 from holdfast.cli.commands import EXIT_ERROR, CommandError, Options, cluster_options, note, noun, verb
@@ -64,6 +64,7 @@ def register(root: click.Group) -> None:
     verb(group, "status", _STATUS)(status)
     verb(group, "health", _HEALTH)(health)
     cluster_check.register(group)
+    cluster_upgrade.register(group)
 
 
 @cluster_options

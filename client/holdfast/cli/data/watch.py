@@ -188,6 +188,7 @@ def read_points(file: Path, keys: str) -> tuple[WatchPoint, ...]:
                 bytes.fromhex(p["start"]),
                 bytes.fromhex(p["end"]),
                 str(p.get("cluster", "")),  # absent in older files
+                int(p.get("incarnation", 0)),
             )
             for p in document["points"]
         )
@@ -213,6 +214,7 @@ def write_points(file: Path, points: Iterable[WatchPoint], keys: str) -> None:
                 "start": p.start.hex(),
                 "end": p.end.hex(),
                 "cluster": p.cluster_id,
+                "incarnation": p.incarnation,
             }
             for p in points
         ],

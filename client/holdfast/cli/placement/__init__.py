@@ -18,4 +18,5 @@ load_on_use(
     "planning",
     "plans",
     "progress_display",
+    "upgrade",
 )

@@ -180,14 +180,14 @@ def test_metadata_is_applied_once_and_never_an_older_one() -> None:
     calls: list[str] = []
     process = cluster.nodes[1]
     process.save_metadata = lambda _: calls.append("disk")  # type: ignore[method-assign]
-    process.set_peers = lambda peers: calls.append(f"peers {sorted(peers)}")  # type: ignore[method-assign]
+    process.peers_changed = lambda: calls.append("peers")  # type: ignore[method-assign]
     core.metadata_listeners.add(lambda: calls.append("waiter"))
     news = cluster.beginning.metadata._replace(placement=HERE)
 
     for _ in range(2):
         core.update_metadata(news)
 
-    assert calls == ["peers [2, 3]", "disk", "waiter"]
+    assert calls == ["peers", "disk", "waiter"]
     assert core.addresses.placement == HERE
 
 

@@ -85,5 +85,5 @@ def test_chunks_in_the_wrong_order_are_refused():
 
 def test_a_newer_format_is_refused():
     """This version does not guess its meaning."""
-    with pytest.raises(CorruptImageError, match="format 3"):
-        Builder().feed(bytes.fromhex("0a020803"))
+    with pytest.raises(CorruptImageError, match="format 4"):
+        Builder().feed(bytes.fromhex("0a020804"))

@@ -49,6 +49,7 @@ GOLDEN_ENTRIES = {
         "06010504030201000000080510011a0d08081201611a016d22030102031a08080912016d2201032206080410461802",
     ),
     "abort": (commands.encode_abort(STAMP, 5), "070105040302010000000805"),
+    "raise level": (commands.encode_level(STAMP, 1), "090105040302010000000801"),
     "unseal": (commands.encode_unseal(STAMP, 300), "0801050403020100000008ac02"),
 }
 
@@ -132,6 +133,8 @@ def test_every_stored_field_has_its_number() -> None:
 
 
 GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
+    "Head.level": (12, 13),
+    "RaiseLevel.level": (1, 13),
     "Batch.runs": (1, 11),
     "Batch.units": (2, 11),
     "Units.parts": (1, 13),

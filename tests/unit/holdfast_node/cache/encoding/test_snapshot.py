@@ -148,7 +148,7 @@ def test_a_snapshot_of_another_format_is_refused() -> None:
     """The message names the unknown format."""
     for unknown in (1, 4):
         head = pb.Chunk(head=pb.Head(format=unknown))
-        refused([head.SerializeToString()], f"format {unknown} is not known; this release reads 2 and 3")
+        refused([head.SerializeToString()], f"format {unknown} is not known; this release reads 2 to 4")
     refused([b""], "first chunk")
     refused([b"\xff"], "chunk refused")
 

@@ -18,8 +18,8 @@ from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.forward import FORWARDED_KEY, Forwarder
-from holdfast_node.rpc.placement import admin
 from holdfast_node.rpc.placement.admin import PlacementAdmin
+from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_raft.errors import NoQuorum, NotLeader, RaftError, Stopped
 
 from tests.one_node import config_of, error_of, free_ports, led, one_node
@@ -122,7 +122,7 @@ def test_an_impossible_request_is_refused_by_field(tmp_path: Path) -> None:
             ),
             (stub.SetPlanning(pb.SetPlanningRequest(pause=[99])), Reason.INVALID, "pause"),
             (
-                stub.JoinCluster(pb.JoinClusterRequest(address="nowhere", incarnation=1)),
+                stub.JoinCluster(pb.JoinClusterRequest(address="nowhere", incarnation=1, program_level=1)),
                 Reason.INVALID,
                 "address",
             ),
@@ -143,13 +143,15 @@ def test_nodes_can_be_added_changed_and_removed(tmp_path: Path) -> None:
         assert tried.node.expected
         assert len((await stub.ListNodes(pb.ListNodesRequest())).nodes) == 1
         added = (await stub.AddNode(pb.AddNodeRequest(address=address, zone="z"))).node
-        joined = await stub.JoinCluster(pb.JoinClusterRequest(address=address, incarnation=5))
+        joined = await stub.JoinCluster(
+            pb.JoinClusterRequest(address=address, incarnation=5, program_level=1)
+        )
         assert (joined.cluster_id, joined.node) == ("test", added.id)
         assert [node.id for node in joined.nodes] == [1, added.id]
         assert [replica.node for replica in joined.placement] == [1]
         assert joined.placement_group == 1
         assert joined.map.epoch == (await stub.GetMap(pb.GetMapRequest())).map.epoch
-        again = await stub.JoinCluster(pb.JoinClusterRequest(address=address, incarnation=5))
+        again = await stub.JoinCluster(pb.JoinClusterRequest(address=address, incarnation=5, program_level=1))
         assert again.node == added.id, "an answer that was lost has not made another"
 
         request = pb.SetNodeRequest(node=added.id, draining=True, weight=5, set_labels={"rack": "r1"})
@@ -272,7 +274,7 @@ def sent_on(
             for peer in peers:
                 if peer not in silent:
                     await stack.enter_async_context(peer.serving())
-            handler: Any = PlacementAdmin(served, core, forwarder).handlers()[verb]
+            handler: Any = PlacementAdmin(served, core, LeaderCalls(served, core, forwarder)).handlers()[verb]
             request = handler.request_deserializer(b"")
             context = SimpleNamespace(invocation_metadata=lambda: metadata, time_remaining=lambda: None)
             return await handler.unary_unary(request, context)
@@ -415,7 +417,7 @@ def test_a_deposed_leader_forwards_reads(controller: Any) -> None:
 @pytest.mark.parametrize("told", [NoQuorum("no majority"), None])
 def test_an_unconfirmed_leader_refuses_reads(told: RaftError | None, monkeypatch: Any) -> None:
     """Another leader may have accepted changes since. None: the barrier round does not end."""
-    monkeypatch.setattr(admin, "CONFIRMED_WITHIN_S", 0.05)
+    monkeypatch.setattr("holdfast_node.rpc.placement.leader.CONFIRMED_WITHIN_S", 0.05)
     with pytest.raises(HoldfastError) as caught:
         sent_on([Peer(1)], controller=leader(told))
 

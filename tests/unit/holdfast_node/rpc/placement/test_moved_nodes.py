@@ -48,6 +48,7 @@ async def looking(
         77,
         book,
         is_connected=lambda node: node in connected,
+        level=lambda: 1,
         moved=lambda node, address: found.append((node, address)),
     )
     async with cluster.serving(), asyncio.timeout(20):

@@ -84,7 +84,7 @@ def test_a_ping_is_answered_before_pending_results(tmp_path: Path) -> None:
         {"id": n, "address": f"127.0.0.1:{next(ports)}", "http": f"127.0.0.1:{next(ports)}"}
         for n in (1, 2, 3)
     ]
-    on_stream(tmp_path, scenario, nodes=nodes)
+    on_stream(tmp_path, scenario, nodes=nodes, initial_level=0)  # needs no majority for its incarnation
 
 
 def test_a_node_accepts_only_what_it_can_answer_in_time(

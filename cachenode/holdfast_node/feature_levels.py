@@ -1,0 +1,37 @@
+"""Feature levels: which formats and rules all nodes of a cluster use.
+
+Whatever an older program cannot read, or would apply differently, belongs to a level. Level 0 is release
+0.1.0. Four numbers exist, and none exceeds the one before it:
+
+    program   the highest level that this program knows: LEVEL_MAX
+    stored    of a data directory: programs below it refuse to open the directory
+    active    of the cluster, in the state of the placement group
+    group     of a shard, in its replicated state; it decides how the shard's entries are applied
+
+See docs/design/feature-levels.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FEATURES: Final = {
+    1: (
+        "the cluster stores its incarnation, which session tokens and watch points carry",
+        "nodes can exchange their addresses",
+        "nodes can join with a peer port of their choice",
+    ),
+}
+"""What each level brings, for `holdfast cluster upgrade`."""
+
+LEVEL_MAX: Final = max(FEATURES)
+
+FIRST_INCARNATION: Final = 1
+"""The incarnation of a cluster that was created at level 0. An upgrade keeps it, so tokens stay valid."""
+
+
+def known(level: int) -> int:
+    """The level that an entry or a snapshot names. Raises ValueError if this program does not know it."""
+    if level > LEVEL_MAX:
+        raise ValueError(f"it needs feature level {level}, and this release knows levels up to {LEVEL_MAX}")
+    return level

@@ -1,0 +1,151 @@
+"""GetUpgrade and FinalizeUpgrade: the feature levels of the cluster (docs/design/feature-levels.md).
+
+Invariant: a level is proposed only after every member has reported that its data directory has stored it. No
+program below the level can run as that node afterwards, so a report stays true however old it is.
+
+A finalization that is interrupted leaves the cluster at its level. Nothing continues it but another call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import grpc
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
+from holdfast_node.node.node import NodeCore
+from holdfast_node.node_messages import StoreLevelOrder
+from holdfast_node.placement.cluster import ids
+from holdfast_node.placement.commands import RaiseLevel
+from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
+from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.rpc.service_context import ServiceContext
+
+STORE_S = 4.0
+"""How long the nodes may take to store the level."""
+GROUPS_S = 2.0
+"""How long the answer waits for the shards to apply the level."""
+POLL_S = 0.1
+
+
+class UpgradeCalls:
+    """Handlers of these methods."""
+
+    def __init__(
+        self,
+        served: ServiceContext,
+        core: NodeCore,
+        leader: LeaderCalls,
+        nodes: Callable[[], Sequence[NodeView]],
+    ) -> None:
+        self._served = served
+        self._core = core
+        self._leader = leader
+        self._nodes = nodes
+
+    def handlers(self) -> dict[str, grpc.RpcMethodHandler[Any, Any]]:
+        """The handlers by method name."""
+        return {
+            "GetUpgrade": self._leader.handler("GetUpgrade", self._get, self._get_without_leader),
+            "FinalizeUpgrade": self._leader.handler("FinalizeUpgrade", self._finalize, self._refuse),
+        }
+
+    async def _get(self, leading: Leading, _: Any) -> pb.GetUpgradeResponse:
+        return pb.GetUpgradeResponse(upgrade=self._status(leading))
+
+    def _get_without_leader(self) -> pb.GetUpgradeResponse:
+        return pb.GetUpgradeResponse(upgrade=self._status(None))
+
+    def _refuse(self) -> None:
+        raise _not_yet(self._status(None).waits_for or ["the placement leader runs an older version"])
+
+    def _status(self, leading: Leading | None) -> pb.Upgrade:
+        """leading: None if the placement leader runs release 0.1.0, which knows no levels."""
+        active = leading.state.level if leading is not None else 0
+        reports = {n: last.report for n, last in leading.controller.last_reports.items()} if leading else {}
+        nodes = [
+            pb.UpgradeNode(
+                id=view.id,
+                address=view.address,
+                up=view.is_up and not (leading and leading.loads.node(view.id).down_ms),
+                version=view.version,
+                program_level=view.program_level,
+                stored_level=reports[view.id].stored_level if view.id in reports else None,
+            )
+            for view in self._nodes()
+        ]
+        target = max(LEVEL_MAX, *(node.program_level for node in nodes))
+        full = [node for node, report in reports.items() if report.disk_full]
+        return pb.Upgrade(
+            active_level=active,
+            next_level=target,
+            brings=[text for level, texts in FEATURES.items() if level > active for text in texts],
+            waits_for=_obstacles(nodes, target, full) if target > active else (),
+            nodes=nodes,
+            groups_behind=_groups_behind(leading) if leading is not None and active else (),
+            incarnation=self._served.incarnation,
+        )
+
+    async def _finalize(self, leading: Leading, _: Any) -> pb.FinalizeUpgradeResponse:
+        status = self._status(leading)
+        if status.waits_for:
+            raise _not_yet(status.waits_for)
+        level = status.next_level
+        if level == status.active_level:
+            return pb.FinalizeUpgradeResponse(upgrade=status)
+        members = tuple(node.id for node in status.nodes)
+        try:
+            await self._store_everywhere(leading, level, members)
+            answer = await self._leader.propose(leading, RaiseLevel(level, members), dry_run=False)
+        except HoldfastError as problem:
+            message = f"{problem.message}. Some nodes may already refuse older programs; finalize again"
+            raise error(problem.reason, message, outcome=Outcome.UNKNOWN) from None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(GROUPS_S):
+                while _groups_behind(leading):  # noqa: ASYNC110 - reports arrive by callbacks
+                    await asyncio.sleep(POLL_S)
+        return pb.FinalizeUpgradeResponse(upgrade=self._status(leading), changed=answer.changed)
+
+    async def _store_everywhere(self, leading: Leading, level: int, members: Sequence[int]) -> None:
+        """Orders the nodes to store the level until all report it. Raises HoldfastError."""
+        deadline = self._served.now() + STORE_S
+        while True:
+            last = leading.controller.last_reports
+            missing = [node for node in members if node not in last or last[node].report.stored_level < level]
+            if not missing:
+                return
+            if self._served.now() > deadline:
+                raise error(
+                    Reason.DEADLINE, f"nodes {ids(missing)} did not store level {level}: see their logs"
+                )
+            for node in missing:
+                self._core.send(node, StoreLevelOrder(level))
+            await asyncio.sleep(POLL_S)
+
+
+def _obstacles(nodes: Sequence[pb.UpgradeNode], level: int, full_disks: Sequence[int]) -> Iterator[str]:
+    for node in nodes:
+        name = f"node {node.id} ({node.address})"
+        if not node.up:
+            yield f"{name} is down: start it, or remove it with `holdfast node remove {node.id}`"
+        elif node.program_level < level:
+            yield f"{name} runs a program that does not know level {level}: upgrade and restart it"
+        elif node.id in full_disks:
+            yield f"{name} has a full disk: free some space"
+
+
+def _not_yet(obstacles: Sequence[str]) -> HoldfastError:
+    return error(Reason.CONDITION_FAILED, f"the upgrade cannot be finalized: {'; '.join(obstacles)}")
+
+
+def _groups_behind(leading: Leading) -> list[int]:
+    """The shards of which no replica has reported the active level."""
+    state, reports = leading.state, leading.controller.last_reports.values()
+    raised = {r.group for last in reports for r in last.report.replicas if r.level >= state.level}
+    return sorted(state.shards.keys() - raised)
