@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import gc
 import os
+import resource
 import signal
 import sys
 from collections.abc import Sequence
@@ -30,6 +32,7 @@ _FLAGS = {
     "http_address": "listen address for HTTP, HOST:PORT",
     "data_dir": "the data directory",
     "zone": "failure domain of this node",
+    "peer_port": "port for the other nodes; default: the gRPC port + 10000",
 }
 
 GC_OBJECTS = 20_000
@@ -73,6 +76,9 @@ def _stop_starting(_number: int, _frame: object) -> None:
 def _run(config: Config) -> None:
     from holdfast_node.server import run
 
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(ValueError):  # the usual 1024 are too few for the connections of a fleet
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     try:
         import uvloop
     except ImportError:  # not available on Windows; the default loop works, but is slower
@@ -104,6 +110,9 @@ def _parser() -> argparse.ArgumentParser:
     for name, text in _FLAGS.items():
         parser.add_argument(f"--{name.replace('_', '-')}", help=text)
     parser.add_argument("--weight", type=int, help="relative share of data and leaders of a joining node")
+    parser.add_argument("--insecure", action="store_true", default=None, help="permit plaintext off loopback")
+    for name in ("ca", "cert", "key"):
+        parser.add_argument(f"--tls-{name}", dest=f"tls.{name}_file", metavar="FILE", help=f"tls.{name}_file")
     return parser
 
 

@@ -23,12 +23,15 @@ from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_node.config import Config
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
+from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardFigures
+
+INSECURE = "insecure: this node accepts plaintext from other machines"
 
 
 class Peers(Protocol):
@@ -41,7 +44,17 @@ class Peers(Protocol):
 class NodeStats:
     """See the module docstring. Implements metrics.Facts and placement_service.Cluster."""
 
-    def __init__(self, config: Config, version: str, driver: Driver, peers: Peers, core: NodeCore) -> None:
+    def __init__(
+        self,
+        config: Config,
+        version: str,
+        driver: Driver,
+        peers: Peers,
+        core: NodeCore,
+        tls: NodeCertificates | None,
+    ) -> None:
+        self._tls = tls
+        self._is_insecure = bool(config.exposed())
         self._config = config
         self._version = version
         self._driver = driver
@@ -63,13 +76,15 @@ class NodeStats:
         return NodeView(
             id=config.node,
             address=entry.address,
-            http=config.http_address,
+            http=config.advertised_http,
             zone=config.zone,
             is_up=True,
             pid=os.getpid(),
             version=self._version,
             clock_offset_ms=offsets[config.node],
             program_level=LEVEL_MAX,
+            tls=config.tls_mode,
+            insecure=self._is_insecure,
         )
 
     def _other(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
@@ -86,6 +101,8 @@ class NodeStats:
             version=hello.version if hello is not None else "",
             clock_offset_ms=offsets.get(node, 0),
             program_level=hello.program_level if hello is not None else None,
+            tls=(hello.tls or "off") if hello is not None else "",
+            insecure=hello is not None and hello.insecure,
         )
 
     async def transfer(self, group: int, to_node: int | None, timeout_s: float) -> int:
@@ -131,6 +148,7 @@ class NodeStats:
             self.closing,
             self._is_in_cluster(),
             self._driver.disk_shortage(),
+            (*([INSECURE] if self._is_insecure else ()), *(self._tls.warnings() if self._tls else ())),
         )
 
     def _is_in_cluster(self) -> bool:
@@ -168,10 +186,16 @@ class NodeStats:
         return [(shard.entry.group, _figures(shard.figures())) for shard in self._core.routing.local_shards()]
 
     def node_figures(self) -> Mapping[str, float]:
-        return {
+        figures = {
             "wal_disk_full": float(self._driver.disk_is_full()),
             "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
+            "feature_level": self._core.level,
+            "insecure": float(self._is_insecure),
         }
+        if self._tls is not None:
+            figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
+            figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))
+        return figures
 
     def peers(self) -> Mapping[int, bool]:
         return {

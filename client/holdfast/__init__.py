@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from holdfast._connect import connect
     from holdfast._protocol.arguments import Compare, Step
+    from holdfast._tls.settings import Tls
     from holdfast.blocking import BlockingClient, BlockingWatch, connect_blocking
     from holdfast.client import Client
     from holdfast.errors import (
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
         Reason,
         RefusedError,
         SomeFailedError,
+        TlsError,
         UnavailableError,
         UnknownOutcomeError,
     )
@@ -93,6 +95,8 @@ __all__ = [
     "SomeFailedError",
     "Step",
     "StepResult",
+    "Tls",
+    "TlsError",
     "TxnResult",
     "UnavailableError",
     "UnknownOutcomeError",
@@ -110,6 +114,7 @@ _HOME = {
     "connect": "_connect",
     "Compare": "_protocol.arguments",
     "Step": "_protocol.arguments",
+    "Tls": "_tls.settings",
     "Watch": "watch",
 } | {name: "errors" for name in __all__ if name.endswith("Error") or name == "Reason"}
 

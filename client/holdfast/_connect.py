@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Awaitable, Coroutine, Generator, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from holdfast._process import green_threads
 from holdfast._protocol.argument_types import invalid, text, wrong_type
+from holdfast._session.channels import Channels
 from holdfast._session.session import Session
+from holdfast._tls.credentials import CredentialFiles, Credentials, CredentialsError
+from holdfast._tls.settings import Tls, from_environment
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.client import Client
-from holdfast.errors import InvalidTypeError, Reason
+from holdfast.errors import InvalidTypeError, Reason, TlsError
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Level
 
@@ -29,6 +32,7 @@ _AWAITED: Final = (
 # A name, an IPv4 address, or an IPv6 address in brackets.
 _HOST: Final = re.compile(r"[^\s\x00-\x1f\x7f:/@?#\[\],]+|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]")
 _BARE_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F:.]+")
+_TLS_SCHEMES: Final = ("https", "grpcs")
 # Address schemes that gRPC resolves itself.
 _RESOLVER: Final = re.compile(r"dns:(?://[^/]*/)?|ipv[46]:")
 
@@ -80,6 +84,7 @@ def connect(
     timeout_s: float = 5.0,
     session: bytes | None = None,
     name: str = "",
+    tls: Tls | bool | None = None,
 ) -> Connecting:
     """Connects to a cluster and returns a `Client`.
 
@@ -98,13 +103,17 @@ def connect(
         session: the `token` of another client. Reads at level SESSION then also see what that client has
             seen.
         name: a name for this client in the nodes' logs.
+        tls: the certificate files. True: TLS with the system's CAs and no certificate; False: no TLS.
+            Default: the environment variables HOLDFAST_TLS_CA, _CERT, _KEY and _SERVER_NAME; without them,
+            TLS is used only if an endpoint is written https://HOST:PORT.
 
     Raises:
         DeadlineError: no node answered in time. The message has the last connection failure.
         InvalidError: an argument is wrong.
+        TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
         RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
     """
-    make = _connect(endpoints, namespace, level, timeout_s, session, name)
+    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls)
     make.__qualname__ = "holdfast.connect"  # type: ignore[attr-defined]  # for "... was never awaited"
     return Connecting(make)
 
@@ -116,10 +125,13 @@ async def _connect(
     timeout_s: float,
     token: bytes | None,
     name: str,
+    tls: Tls | bool | None,
 ) -> Client:
     green_threads.check_threads()
+    endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
-    session = Session(text(name, "name"))
+    credentials = find_credentials(tls, endpoints or os.environ.get(VARIABLE, ""))
+    session = Session(text(name, "name"), channels=Channels(credentials))
     try:
         client = Client(
             session, WatchSubscriptions(session), namespace=namespace, level=level, timeout_s=timeout_s
@@ -143,8 +155,34 @@ def find_endpoints(given: str | Iterable[str] | None) -> tuple[tuple[str, ...], 
     return (DEFAULT_ENDPOINT,), f"the default: pass endpoints or set {VARIABLE}"
 
 
+def find_credentials(
+    tls: Tls | bool | None, endpoints: str | Iterable[str]
+) -> Callable[[], Credentials] | None:
+    """A function that returns the present credentials; None: no TLS. Raises InvalidError."""
+    written = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
+    is_demanded = any(f"{scheme}://" in written.lower() for scheme in _TLS_SCHEMES)
+    if tls is None:
+        tls = from_environment() or is_demanded
+    if tls is False:
+        if is_demanded:
+            raise invalid("tls", "is False, but an endpoint asks for TLS: write it as HOST:PORT")
+        return None
+    settings = Tls() if tls is True else tls
+    if not isinstance(settings, Tls):
+        raise wrong_type("tls", "holdfast.Tls(ca=..., cert=..., key=...), True or False", settings)
+    for field, value in settings._asdict().items():
+        if value is not None and not isinstance(value, str if field == "server_name" else str | os.PathLike):
+            message = f"tls.{field}: must be a name as str, not {type(value).__name__}"  # never shows a key
+            raise InvalidTypeError(Reason.INVALID, message, field=f"tls.{field}")
+    try:
+        return CredentialFiles(settings).reload
+    except CredentialsError as problem:
+        field = f"tls.{problem.field}"
+        raise TlsError(Reason.INVALID, f"{field}: {problem}", field=field) from None
+
+
 def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -> tuple[str, ...]:
-    """Parses one or more HOST:PORT, also written as http://HOST:PORT. Raises InvalidError.
+    """Parses one or more HOST:PORT, also written with http:// or https://. Raises InvalidError.
 
     source: the argument or variable that has them, for the error.
     """
@@ -161,9 +199,7 @@ def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -
 def _address(written: str, source: str) -> str:
     """Converts one endpoint to the address that gRPC expects."""
     scheme, mark, rest = written.partition("://")
-    if mark and scheme.lower() == "https":
-        raise invalid(source, f"{written!r}: nodes do not serve TLS; write HOST:PORT without https://")
-    is_url = mark and scheme.lower() in {"http", "grpc"}
+    is_url = mark and scheme.lower() in {"http", "grpc", *_TLS_SCHEMES}
     address = rest.removesuffix("/") if is_url else written
     host, _, port = address.rpartition(":")
     if not (host and port.isascii() and port.isdecimal() and 0 < int(port) < 1 << 16):

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, ParamSpec, 
 from holdfast._process import fork_guard, green_threads
 from holdfast._process.home_loop import CLOSED
 from holdfast._protocol.argument_types import real
+from holdfast._tls.settings import Tls
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -312,6 +313,7 @@ def connect_blocking(
     timeout_s: float = 5.0,
     session: bytes | None = None,
     name: str = "",
+    tls: Tls | bool | None = None,
 ) -> BlockingClient:
     """Connects to a cluster, for programs without an event loop.
 
@@ -326,7 +328,13 @@ def connect_blocking(
 
     async def make() -> Client:
         return await connect(
-            endpoints, namespace=namespace, level=level, timeout_s=timeout_s, session=session, name=name
+            endpoints,
+            namespace=namespace,
+            level=level,
+            timeout_s=timeout_s,
+            session=session,
+            name=name,
+            tls=tls,
         )
 
     try:

@@ -155,6 +155,10 @@ class InvalidError(RefusedError):
     """An argument is outside its documented bounds; `field` names it. Nothing was written."""
 
 
+class TlsError(InvalidError):
+    """A certificate file cannot be used, or the TLS handshake fails at every endpoint."""
+
+
 class InvalidTypeError(InvalidError, TypeError):
     """An argument has a type the SDK does not accept. The message says what to write instead."""
 

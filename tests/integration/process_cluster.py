@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import time
@@ -50,6 +51,13 @@ class NodeProcess:
         self.flags = flags or ("--config", str(config))
         self.process: subprocess.Popen[bytes] | None = None
         self._cluster = cluster
+        self.tls: holdfast.Tls | None = None  # with which the tests reach it
+
+    def channel(self) -> grpc.Channel:
+        if self.tls is None:
+            return grpc.insecure_channel(self.address)
+        files = (Path(file).read_bytes() for file in (self.tls.ca, self.tls.key, self.tls.cert))
+        return grpc.secure_channel(self.address, grpc.ssl_channel_credentials(*files))
 
     def start(self, *, init: bool = False) -> None:
         assert self.process is None or self.process.poll() is not None
@@ -100,8 +108,7 @@ class NodeProcess:
         if not self.is_running():
             raise AssertionError(f"node {self.number} ended by itself:\n{self.log()}")
         try:
-            with urllib.request.urlopen(f"http://{self.http}/readyz", timeout=2) as answer:
-                return bool(answer.status == 200)
+            return self.ask("/readyz")[0] == 200
         except (urllib.error.URLError, OSError):
             return False
 
@@ -115,15 +122,17 @@ class NodeProcess:
     def _hosted(self, *, digests: bool = False) -> placement_pb2.ListReplicasResponse:
         request = placement_pb2.ListReplicasRequest
         wanted = request.DIGESTS_INCLUDED if digests else request.DIGESTS_OMITTED
-        with grpc.insecure_channel(self.address) as channel:
+        with self.channel() as channel:
             stub = placement_pb2_grpc.PlacementStub(channel)
             answer: placement_pb2.ListReplicasResponse = stub.ListReplicas(request(digests=wanted), timeout=5)
             return answer
 
     def ask(self, path: str) -> tuple[int, str]:
         """Sends a GET to the node's HTTP port. Returns status and body."""
+        context = self.tls and ssl.create_default_context(cafile=self.tls.ca)
+        url = f"{'https' if self.tls else 'http'}://{self.http}{path}"
         try:
-            with urllib.request.urlopen(f"http://{self.http}{path}", timeout=5) as answer:
+            with urllib.request.urlopen(url, timeout=5, context=context) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as refusal:
             with refusal:
@@ -201,6 +210,7 @@ class ProcessCluster:
                 address,
             )
         node = self.nodes[number] = NodeProcess(self, number, place / "config.toml", flags)
+        node.tls = self.nodes[through].tls
         node.start()
         eventually(node.is_ready, f"node {number} ready; its log:\n{node.log()}")
         return node
@@ -285,7 +295,7 @@ def with_client(cluster: ProcessCluster, act: Callable[[holdfast.Client], Awaita
     """Runs `act` with an SDK client."""
 
     async def run() -> None:
-        async with holdfast.connect(cluster.endpoints) as client:
+        async with holdfast.connect(cluster.endpoints, tls=cluster.nodes[1].tls) as client:
             await act(client)
 
     asyncio.run(run())

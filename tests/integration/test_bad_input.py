@@ -318,8 +318,8 @@ def test_an_invalid_configuration_is_refused(cluster: ProcessCluster, tmp_path: 
     assert "did you mean 'data_dir'" in said
     said = start_refused(changed(node, tmp_path, ("cluster_id", "[raft]\nheartbeat_ms = 1\n[x]\ncluster_id")))
     assert "x" in said
-    said = start_refused(changed(node, tmp_path, ("127.0.0.1:", "0.0.0.0:")))
-    assert "nodes[0].address" in said
+    said = start_refused(changed(node, tmp_path, ("cluster_id", 'address = "0.0.0.0:7400"\ncluster_id')))
+    assert "address" in said
     assert "TLS" in said
     assert str(tmp_path / "absent.toml") in start_refused(tmp_path / "absent.toml")
 

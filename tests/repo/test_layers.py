@@ -93,6 +93,8 @@ STOPS_AT = {
     "prometheus_client": ("holdfast_node.monitoring.metrics",),
     "click": ("holdfast.cli", "holdfast.cli.*", "holdfast_chaos.cli"),
     "rich": ("holdfast.cli", "holdfast.cli.*"),
+    "tornado": ("holdfast_node.network.*",),
+    "cryptography": ("holdfast.cli.certs.authority",),
     "prompt_toolkit": ("holdfast.cli.shell.*",),
     "uvloop": (
         "holdfast.cli.bench.worker",  # if it is installed
@@ -105,7 +107,7 @@ STOPS_AT = {
     "grpc_health": (
         "holdfast_node.monitoring.health",
         "holdfast_node.rpc.reflection",
-        "holdfast_node.server",
+        "holdfast_node.node_parts",
     ),
     # Message classes: these modules convert between them and our own types.
     "holdfast.v1": (

@@ -11,7 +11,7 @@ reports all problems that it finds, each with its line.
 
 from __future__ import annotations
 
-from holdfast_node.config.addresses import check_grpc_address, peer_address, split_address
+from holdfast_node.config.addresses import check_grpc_address, local_address, peer_address, split_address
 from holdfast_node.config.first_map import REPLICAS_PER_SHARD, first_map, placement_nodes
 from holdfast_node.config.node_config import (
     NODES_MAX,
@@ -39,6 +39,7 @@ __all__ = [
     "first_map",
     "from_mapping",
     "load",
+    "local_address",
     "peer_address",
     "placement_nodes",
     "split_address",

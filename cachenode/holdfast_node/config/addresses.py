@@ -1,4 +1,4 @@
-"""Addresses in a configuration: HOST:PORT, loopback only, with room for the peer port above the gRPC port."""
+"""Addresses in a configuration: HOST:PORT, where HOST is a name, an IPv4 address or an [IPv6] address."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import re
 
 from holdfast_node.config.problems import ConfigError
 from holdfast_node.limits import GRPC_PORT_MAX, PEER_PORT_ABOVE
+
+_NAME = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 
 
 def split_address(key: str, address: str) -> tuple[str, int]:
@@ -17,6 +19,11 @@ def split_address(key: str, address: str) -> tuple[str, int]:
     host = host.removeprefix("[").removesuffix("]")
     if not colon or not host or not re.fullmatch("[0-9]{1,5}", port) or not 0 < int(port) < 65536:
         raise ConfigError(key, f"{address!r} is not HOST:PORT with a port of 1..65535")
+    if ":" in host and _ip(host) is not None:
+        if not address.startswith(f"[{host}]"):
+            raise ConfigError(key, f"{address!r}: write an IPv6 address in brackets, [{host}]:{port}")
+    elif not _NAME.fullmatch(host):
+        raise ConfigError(key, f"{address!r} is not HOST:PORT: {host!r} is no host name or IP address")
     return host, int(port)
 
 
@@ -31,15 +38,32 @@ def check_grpc_address(key: str, address: str) -> None:
         )
 
 
-def check_loopback(key: str, address: str) -> None:
-    """Raises ConfigError unless this is HOST:PORT with a loopback host."""
-    host, _ = split_address(key, address)
-    if not _is_loopback(host):
+def check_reachable(key: str, address: str) -> None:
+    """Raises ConfigError unless this is a gRPC address that others can connect to."""
+    check_grpc_address(key, address)
+    if is_wildcard(address):
         raise ConfigError(
             key,
-            f"{address!r} can be reached from other machines, and TLS is not available in this version:"
-            " use a loopback address (127.0.0.1 or [::1])",
+            f"nobody can connect to {address}: give the name or address under which others reach the node."
+            " Only `address` and `http_address` may name all interfaces",
         )
+
+
+def is_loopback(address: str) -> bool:
+    """Whether only this machine can reach a validated address."""
+    host, _ = split_address("", address)
+    return host == "localhost" or ((ip := _ip(host)) is not None and ip.is_loopback)
+
+
+def is_wildcard(address: str) -> bool:
+    """Whether a validated address means all interfaces."""
+    ip = _ip(split_address("", address)[0])
+    return ip is not None and ip.is_unspecified
+
+
+def local_address(address: str) -> str:
+    """Where a process reaches its own listen address."""
+    return f"127.0.0.1:{address.rpartition(':')[2]}" if is_wildcard(address) else address
 
 
 def peer_address(address: str, peer_port: int = 0) -> str:
@@ -48,10 +72,8 @@ def peer_address(address: str, peer_port: int = 0) -> str:
     return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
 
 
-def _is_loopback(host: str) -> bool:
-    if host == "localhost":
-        return True
+def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
-        return ipaddress.ip_address(host).is_loopback
+        return ipaddress.ip_address(host)
     except ValueError:
-        return False
+        return None

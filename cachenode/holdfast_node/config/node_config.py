@@ -17,7 +17,14 @@ from typing import Any
 
 from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, NAMESPACE
 
-from holdfast_node.config.addresses import check_grpc_address, check_loopback, peer_address
+from holdfast_node.config.addresses import (
+    check_grpc_address,
+    check_reachable,
+    is_loopback,
+    is_wildcard,
+    peer_address,
+    split_address,
+)
 from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
 from holdfast_node.config.problems import ConfigError, Problems
 from holdfast_node.config.settings import settings_of
@@ -53,6 +60,19 @@ class NamespaceConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class TlsConfig:
+    """The table [tls]."""
+
+    cert_file: str
+    key_file: str
+    ca_file: str
+    mode: str
+    require_client_cert: bool
+    node_names: tuple[str, ...]
+    connection_age_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     """The validated configuration of a node. Create it with `load` or `from_mapping`."""
 
@@ -69,6 +89,8 @@ class Config:
     data_dir: Path
     init: bool
     initial_level: int
+    connections_max: int
+    tls: TlsConfig | None
     log_level: str
     log_format: str
     election_min_ms: int
@@ -78,6 +100,27 @@ class Config:
     wal_total_bytes_max: int
     nodes: tuple[NodeEntry, ...]
     namespaces: tuple[NamespaceConfig, ...]
+
+    @property
+    def advertised_http(self) -> str:
+        """Where others reach the HTTP port."""
+        if not is_wildcard(self.http_address):
+            return self.http_address
+        return f"{self.advertise.rpartition(':')[0]}:{self.http_address.rpartition(':')[2]}"
+
+    @property
+    def tls_mode(self) -> str:
+        """off, allow, prefer or require."""
+        return self.tls.mode if self.tls is not None else "off"
+
+    def exposed(self) -> dict[str, str]:
+        """The addresses at which plaintext would cross a network, by their keys."""
+        addresses = {f"nodes[{i}].address": entry.address for i, entry in enumerate(self.nodes)}
+        addresses |= {key: getattr(self, key) for key in ("address", "advertise", "http_address", "join")}
+        is_plain = self.tls_mode != "require"
+        return {
+            key: found for key, found in addresses.items() if is_plain and found and not is_loopback(found)
+        }
 
     def namespace(self, name: str) -> NamespaceConfig | None:
         """The namespace of that name."""
@@ -90,6 +133,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
     top = _values("", "", {name: raw[name] for name in raw if name not in (*TABLES, *LISTS)}, problems)
     raft = _table(raw, "raft", problems)
     wal = _table(raw, "wal", problems)
+    tls = _table(raw, "tls", problems)
     nodes = [NodeEntry(**row) for row in _rows(raw, "nodes", problems) if len(row) == _FIELDS["nodes"]]
     namespaces = _namespaces(_rows(raw, "namespaces", problems), problems)
     for key in ("cluster_id", "node"):
@@ -118,6 +162,8 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         data_dir=Path(top["data_dir"]).expanduser(),
         init=top["init"],
         initial_level=top["initial_level"],
+        connections_max=top["connections_max"],
+        tls=_tls(tls, problems) if raw.get("tls") else None,
         log_level=top["log_level"],
         log_format=top["log_format"],
         election_min_ms=raft["election_min_ms"],
@@ -130,6 +176,8 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
     )
     _check_whole(config, problems)
     problems.raise_all()
+    if not top["insecure"]:
+        _check_encrypted(config)
     return config
 
 
@@ -168,6 +216,14 @@ def _rows(raw: Mapping[str, Any], name: str, problems: Problems) -> list[dict[st
             raise ConfigError(name, f"must be tables: write [[{name}]] in double brackets above each of them")
         return [_values(f"{name}[{i}].", f"{name}[].", row, problems) for i, row in enumerate(rows)]
     return []
+
+
+def _tls(values: dict[str, Any], problems: Problems) -> TlsConfig:
+    for name in ("cert_file", "key_file", "ca_file"):
+        if not values[name]:
+            problems.add(ConfigError(f"tls.{name}", "is required for TLS; `holdfast certs` makes the files"))
+    names = tuple(name.strip() for name in values.pop("node_names").split(","))
+    return TlsConfig(node_names=names, **values)
 
 
 def _namespaces(rows: list[dict[str, Any]], problems: Problems) -> tuple[NamespaceConfig, ...]:
@@ -240,17 +296,16 @@ def _check_entries(nodes: list[NodeEntry], problems: Problems) -> None:
         with problems:
             if addresses.index(entry.address) != i:
                 raise ConfigError(f"nodes[{i}].address", f"{entry.address} is listed twice")
-            check_loopback(f"nodes[{i}].address", entry.address)
-            check_grpc_address(f"nodes[{i}].address", entry.address)
+            check_reachable(f"nodes[{i}].address", entry.address)
         with problems:
             if entry.http:
-                check_loopback(f"nodes[{i}].http", entry.http)
+                split_address(f"nodes[{i}].http", entry.http)
 
 
 def _check_joining(top: Mapping[str, Any], raw: Mapping[str, Any], problems: Problems) -> None:
     """Checks a node that joins a running cluster."""
     with problems:
-        check_loopback("join", top["join"])
+        split_address("join", top["join"])
     with problems:
         if not top["address"]:
             raise ConfigError("address", "is required to join: where this node will serve, HOST:PORT")
@@ -271,10 +326,10 @@ def _check_whole(config: Config, problems: Problems) -> None:
     with problems:
         if not str(config.data_dir) or str(config.data_dir) == ".":
             raise ConfigError("data_dir", "must name a directory")
-    for key in ("address", "advertise"):
-        with problems:
-            check_loopback(key, getattr(config, key))
-            check_grpc_address(key, getattr(config, key))
+    with problems:
+        check_grpc_address("address", config.address)
+    with problems:
+        check_reachable("advertise", config.advertise)
     problems.raise_all()
     with problems:
         _check_http_address(config)
@@ -290,11 +345,23 @@ def _check_whole(config: Config, problems: Problems) -> None:
         _check_namespaces(config)
 
 
+def _check_encrypted(config: Config) -> None:
+    remedy = (
+        f'tls.mode "{config.tls_mode}" accepts plaintext: use "require"'
+        if config.tls is not None
+        else "TLS is off: set tls.cert_file, tls.key_file and tls.ca_file (`holdfast certs` makes them)"
+    )
+    for key, address in config.exposed().items():
+        raise ConfigError(
+            key, f"{address!r} can be reached from other machines, and {remedy}, or start with --insecure"
+        )
+
+
 def _check_http_address(config: Config) -> None:
     address = config.http_address
     if not address:
         raise ConfigError("http_address", "is required, here or as nodes[].http of this node")
-    check_loopback("http_address", address)
+    split_address("http_address", address)
     if address == config.address:
         raise ConfigError("http_address", f"{address} is also the gRPC address")
     if address == peer_address(config.address, config.peer_port):

@@ -94,8 +94,56 @@ SETTINGS: tuple[Setting, ...] = (
         0,
         LEVEL_MAX,
     ),
+    Setting(
+        "insecure",
+        bool,
+        False,
+        "Whether to permit plaintext with other machines. Anyone who reaches the node can read and change"
+        " everything.",
+    ),
+    Setting(
+        "connections_max",
+        int,
+        100_000,
+        "Maximum number of gRPC connections; fewer if the limit for open files requires it. Further ones are"
+        " closed.",
+        16,
+        10_000_000,
+    ),
     Setting("log_level", str, "info", "Minimum severity of log lines.", choices=LOG_LEVELS),
     Setting("log_format", str, "text", "Format of log lines.", choices=("text", "json")),
+    Setting(
+        "tls.cert_file", str, "", "Certificate of this node (PEM), then any intermediates. Turns TLS on."
+    ),
+    Setting("tls.key_file", str, "", "Its private key (PEM), without a password."),
+    Setting("tls.ca_file", str, "", "The authorities (PEM) that sign the certificates of nodes and clients."),
+    Setting(
+        "tls.mode",
+        str,
+        "require",
+        "For moving a running cluster to TLS: allow also accepts plaintext and uses it to dial other nodes;"
+        " prefer also accepts plaintext.",
+        choices=("allow", "prefer", "require"),
+    ),
+    Setting(
+        "tls.require_client_cert", bool, True, "Whether gRPC clients need a certificate of these authorities."
+    ),
+    Setting(
+        "tls.node_names",
+        str,
+        "holdfast-node,holdfast-node-{node}",
+        "Common names or DNS names that make a certificate that of a node, separated by commas. `*` matches"
+        " anything, `{node}` the id of the node.",
+    ),
+    Setting(
+        "tls.connection_age_ms",
+        int,
+        86_400_000,
+        "Age at which a gRPC connection is ended, so that its certificate is checked again.",
+        1000,
+        20 * 86_400_000,
+        unit="ms",
+    ),
     Setting("raft.election_min_ms", int, 300, "Minimum election timeout.", 50, 60_000, unit="ms"),
     Setting("raft.election_max_ms", int, 600, "Maximum election timeout.", 100, 120_000, unit="ms"),
     Setting(

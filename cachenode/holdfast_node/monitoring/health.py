@@ -15,13 +15,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from holdfast_node.monitoring.http import Page
+from holdfast_node.network.http import Page
+
+log = logging.getLogger(__name__)
 
 # Above this offset, the group clock may have to jump when this node becomes leader
 # (docs/design/state-machine.md#time).
@@ -60,6 +63,7 @@ class NodeFacts(NamedTuple):
         clock_offset_ms: difference of its wall clock from the median of all nodes.
         in_cluster: the placement group has contacted this process, and a majority of its nodes is connected.
         disk_shortage: message about missing disk space; empty if there is enough.
+        warnings: problems that do not prevent serving.
     """
 
     replicas: tuple[ReplicaFacts, ...]
@@ -68,6 +72,7 @@ class NodeFacts(NamedTuple):
     closing: bool
     in_cluster: bool = True
     disk_shortage: str = ""
+    warnings: tuple[str, ...] = ()
 
 
 class Health(NamedTuple):
@@ -105,7 +110,7 @@ def assess(facts: NodeFacts) -> Health:
         problems.append("the node has no shards, and its cluster has not contacted it yet")
     if abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX:
         problems.append(f"the wall clock is {facts.clock_offset_ms} ms off the nodes' median")
-    return Health(alive, ready, tuple(problems))
+    return Health(alive, ready, (*problems, *facts.warnings))
 
 
 def serving(facts: NodeFacts) -> dict[str, bool]:
@@ -193,6 +198,7 @@ class HealthReporter:
         self._not_serving, self._serving = statuses
         self._interval_s = interval_s
         self._reported: dict[str, bool] = {}
+        self._is_clock_off = False
 
     async def run(self) -> None:
         """Reports until cancelled."""
@@ -202,7 +208,11 @@ class HealthReporter:
 
     async def report(self) -> None:
         """Applies the changes since the last report. A shard that is no longer here becomes unknown."""
-        now = serving(self._facts())
+        facts = self._facts()
+        was_off, self._is_clock_off = self._is_clock_off, abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX
+        if self._is_clock_off and not was_off:
+            log.warning("node.clock_off: %d ms from the nodes' median; check NTP", facts.clock_offset_ms)
+        now = serving(facts)
         for name in [name for name in self._reported if name not in now]:
             await self._servicer.set(name, SERVICE_UNKNOWN)
             del self._reported[name]

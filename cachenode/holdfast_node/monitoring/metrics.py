@@ -110,6 +110,20 @@ METRICS: tuple[Described, ...] = (
         (),
         "1 while writes are refused because the data disk is full.",
     ),
+    Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
+    Described("holdfast_insecure", "gauge", (), "1 if this node accepts plaintext from other machines."),
+    Described(
+        "holdfast_tls_expiry_timestamp_seconds",
+        "gauge",
+        (),
+        "When the certificate in use or its CA expires. Absent without TLS.",
+    ),
+    Described(
+        "holdfast_tls_reload_failed",
+        "gauge",
+        (),
+        "1 while the certificate files cannot be used, so that earlier ones are. Absent without TLS.",
+    ),
     Described("holdfast_peer_connected", "gauge", ("node",), "1 while the other node is connected."),
     Described(
         "holdfast_clock_offset_seconds",

@@ -108,7 +108,7 @@ class NodeCore:
         # makes the leader send the metadata.
         self.epoch = 0
         self._knows_policies = False
-        self._level = known.level  # may be outdated, which is safe: it only rises
+        self.level = known.level  # may be outdated, which is safe: it only rises
         self.local_replicas = LocalReplicas(node, driver, self.addresses, self)
         self.agent = PlacementAgent(
             node, incarnation, driver, self.local_replicas, clock, figures, self.addresses, self, levels
@@ -167,7 +167,7 @@ class NodeCore:
     def replica_added(self, replica: LocalReplica) -> None:
         """Starts to route to a shard, or to run the controller of a replica of the placement group."""
         if isinstance(replica, Shard):
-            replica.want_level(self._level)
+            replica.want_level(self.level)
             self.routing.add(replica)
         else:
             self._select_controller()
@@ -274,7 +274,7 @@ class NodeCore:
         self._knows_policies = True
         self.addresses.take(metadata.nodes, metadata.placement, metadata.placement_group)
         self.namespaces = {space.name: space for space in metadata.namespaces}
-        self._level = metadata.level
+        self.level = metadata.level
         for shard in self.local_replicas.shards.values():
             shard.want_level(metadata.level)
             shard.want_policy(self.policy_of(shard.entry.namespace))

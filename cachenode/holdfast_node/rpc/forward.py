@@ -14,9 +14,11 @@ from collections.abc import Callable
 from typing import Any
 
 import grpc
+from holdfast._tls.channel_pool import ChannelPool
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_node.limits import MESSAGE_BYTES_MAX
+from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.rpc import errors
 
 FORWARDED_KEY = "holdfast-forwarded"
@@ -25,7 +27,6 @@ HEALTH_TIMEOUT_S = 0.5
 _OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.enable_http_proxy", 0),
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 1000),  # also the timeout of a connection attempt
     ("grpc.max_reconnect_backoff_ms", 1000),
@@ -40,11 +41,11 @@ def was_forwarded(metadata: Any) -> bool:
     return any(key == FORWARDED_KEY for key, _ in metadata or ())
 
 
-class Forwarder:
+class Forwarder(ChannelPool):
     """Holds the channels to other nodes and forwards calls on them."""
 
-    def __init__(self) -> None:
-        self._channels: dict[str, grpc.aio.Channel] = {}
+    def __init__(self, tls: NodeCertificates | None = None) -> None:
+        super().__init__(_OPTIONS, tls.credentials if tls is not None and tls.dials_tls else None)
 
     async def call(
         self,
@@ -94,16 +95,3 @@ class Forwarder:
             return await call(request, timeout=timeout_s, metadata=((FORWARDED_KEY, "1"),))
         except grpc.aio.AioRpcError as failure:
             raise errors.from_peer(failure, is_write=is_write) from None
-
-    def channel(self, address: str) -> Any:
-        """The channel to an address, shared by all calls to it."""
-        channel = self._channels.get(address)
-        if channel is None:
-            channel = self._channels[address] = grpc.aio.insecure_channel(address, options=_OPTIONS)
-        return channel
-
-    async def close(self) -> None:
-        """Closes all channels."""
-        channels, self._channels = self._channels, {}
-        for channel in channels.values():
-            await channel.close(None)

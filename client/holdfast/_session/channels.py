@@ -1,30 +1,27 @@
 """gRPC channels, one for each address, and the calls that the SDK makes on them.
 
-Invariant: there is at most one channel for an address, closed with the session. Only this file of the SDK
-configures gRPC. Messages are passed as bytes; `wire.py` encodes and decodes them.
+Messages are passed as bytes; `wire.py` encodes and decodes them.
 
 Nodes must allow keepalive pings at this rate (`grpc.http2.min_recv_ping_interval_without_data_ms`).
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 import grpc
 from grpc import aio
 
 from holdfast._protocol import wire
+from holdfast._tls.channel_pool import ChannelPool
+from holdfast._tls.credentials import Credentials
 from holdfast.shardmap import ShardMap
 
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024  # a frame of 4 MiB and a full page of answers, with room
 
-# Proxy variables are meant for the web: a proxy would see the data, and most do not forward gRPC.
-NO_PROXY: Final = ("grpc.enable_http_proxy", 0)
-
 OPTIONS: Final = (
-    NO_PROXY,
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.keepalive_time_ms", 10_000),
@@ -63,52 +60,26 @@ class BytesStream(Protocol):
         """Ends the call. Reads and writes in progress raise CancelledError."""
 
 
-class Channels:
+class Channels(ChannelPool):
     """All channels of one session."""
 
-    def __init__(self) -> None:
-        # Any: the stubs of grpc.aio require serializers; without one, bytes are sent as they are.
-        self._channels: dict[str, Any] = {}
-
-    def _channel(self, address: str) -> Any:
-        channel = self._channels.get(address)
-        if channel is None:
-            channel = aio.insecure_channel(address, options=OPTIONS)
-            self._channels[address] = channel
-        return channel
+    def __init__(self, credentials: Callable[[], Credentials] | None = None) -> None:
+        super().__init__(OPTIONS, credentials)
 
     def open_stream(self, address: str) -> BytesStream:
         """Starts Cache.Stream on the node at `address`. It connects in the background."""
-        call: BytesStream = self._channel(address).stream_stream(wire.STREAM)()
+        call: BytesStream = self.channel(address).stream_stream(wire.STREAM)()
         return call
 
     def open_watch(self, address: str) -> BytesStream:
         """Starts Watch.Watch on the node at `address`."""
-        call: BytesStream = self._channel(address).stream_stream(wire.WATCH)()
+        call: BytesStream = self.channel(address).stream_stream(wire.WATCH)()
         return call
 
     async def get_map(self, address: str, timeout_s: float) -> tuple[str, ShardMap]:
         """The cluster id and the shard map, as the node knows them. Raises grpc.aio.AioRpcError."""
-        call = self._channel(address).unary_unary(wire.GET_MAP)
+        call = self.channel(address).unary_unary(wire.GET_MAP)
         return wire.get_map_response(await call(wire.get_map_request(), timeout=timeout_s))
-
-    def addresses(self) -> set[str]:
-        """The addresses that have a channel."""
-        return set(self._channels)
-
-    async def drop(self, address: str) -> None:
-        """Closes the channel to an address and cancels its calls. A later call opens a new one."""
-        channel = self._channels.pop(address, None)
-        if channel is not None:
-            await channel.close()
-
-    async def close(self) -> None:
-        """Closes all channels and cancels their calls."""
-        channels, self._channels = list(self._channels.values()), {}
-        await asyncio.gather(*(channel.close() for channel in channels))
-
-    def __repr__(self) -> str:
-        return f"<Channels {sorted(self._channels)}>"
 
 
 def describe(exc: BaseException) -> str:

@@ -30,6 +30,7 @@ from holdfast._session import retry
 from holdfast._session.call import SESSION, WRITE, Call, HedgedRead
 from holdfast._session.channels import Channels
 from holdfast._session.cluster_identity import ClusterIdentity
+from holdfast._session.connection_failures import ConnectionFailures
 from holdfast._session.deadlines import Deadlines
 from holdfast._session.group_clocks import GroupClocks
 from holdfast._session.map_refresh import MapRefresh
@@ -52,14 +53,14 @@ _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level
 class Session:
     """One client's session with a cluster. Create it in the event loop that will use it."""
 
-    def __init__(self, name: str = "", token: Token | None = None) -> None:
+    def __init__(self, name: str = "", token: Token | None = None, channels: Channels | None = None) -> None:
         fork_guard.start_grpc()
         self.process = fork_guard.OwnerProcess()
         self.id = os.urandom(16)
         self.token = token or Token()
         self.token_full = False  # the token has no more room: SESSION reads become LINEARIZABLE
         self.router = Router(int.from_bytes(self.id[:4]))
-        self.channels = Channels()
+        self.channels = channels or Channels()
         self.closed = False
         self._identity = ClusterIdentity()
         self._name = name
@@ -80,7 +81,7 @@ class Session:
         self._not_after = (0, b"")  # the last one and its encoding; writes of one turn share it
         self._closing: asyncio.Task[None] | None = None
         self._first_welcome = self._loop.create_future()
-        self._connection_failure = ""  # the latest one, for error messages
+        self._failures = ConnectionFailures(self.channels, self.spawn, self.log)
 
     # ---- life cycle ----
 
@@ -91,10 +92,13 @@ class Session:
         """
         self.streams.endpoints = endpoints
         self.spawn(self.streams.connect_any(self._first_welcome.done))
-        await asyncio.wait([self._first_welcome], timeout=timeout_s)
+        rejected = self.spawn(self._failures.all_rejected(endpoints))
+        await asyncio.wait([self._first_welcome, rejected], timeout=timeout_s, return_when="FIRST_COMPLETED")
         if not self._first_welcome.done():
+            if rejected.done():
+                raise self._failures.tls_error()
             where = ", ".join(endpoints) + (f" ({source})" if source else "")
-            why = f": {self._connection_failure}" if self._connection_failure else ""
+            why = f": {self._failures}" if str(self._failures) else ""
             raise error(Reason.DEADLINE, f"no node of {where} answered within {timeout_s:g} s{why}")
         self._first_welcome.result()
 
@@ -233,6 +237,7 @@ class Session:
                 self._follow_incarnation(stream.address, welcome)
             raise
         self.streams.add_ready(stream)
+        self._failures.connected(stream.address)
         self.log.connected(stream.node, stream.address)
         if welcome.map.shards:
             self.learn_map(wire.shard_map(welcome.map))
@@ -278,12 +283,12 @@ class Session:
 
     def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
         """Retries the stream's calls at other nodes."""
-        self._connection_failure = f"{stream.address}: {why}"
+        self._failures.latest = f"{stream.address}: {why}"
         was_used = self.streams.remove(stream)
         if self.closed:
             return
         if not stream.was_welcomed:
-            self.log.not_connected(stream.address, why)
+            self._failures.not_connected(stream.address, why)
         elif was_used:
             self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
@@ -451,7 +456,7 @@ class Session:
         call.set_exception(failure.under(call.final_outcome(failure)))
 
     def _expire(self, call: Call) -> None:
-        self._fail(call, call.deadline_error(self._connection_failure))
+        self._fail(call, call.deadline_error(str(self._failures)))
 
     # ---- the shard map ----
 
@@ -485,7 +490,7 @@ class Session:
 
     def note_connection_failure(self, what: str) -> None:
         """Remembers a connection failure for the message of a later deadline error."""
-        self._connection_failure = what
+        self._failures.latest = what
 
     def __repr__(self) -> str:
         return (

@@ -22,6 +22,7 @@ from holdfast._process.distribution import conflict
 from holdfast.cli import completion, context, failures
 from holdfast.cli.admin import cluster, namespace, node, op, plan, shard
 from holdfast.cli.bench import command as bench
+from holdfast.cli.certs import command as certs
 from holdfast.cli.commands import EXIT_ERROR, WORDS, InterruptedCommandError, Noun, cluster_options, note
 from holdfast.cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast.cli.server import dev, serve, wal
@@ -43,6 +44,7 @@ $ holdfast shard list
 COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "bench": (bench, "Measures the throughput and latency of the cluster."),
     "cas": (keys, "Writes a key if its revision matches (compare-and-set)."),
+    "certs": (certs, "Makes a private CA and certificates for TLS."),
     "cluster": (cluster, "Shows and checks the whole cluster."),
     "completion": (completion, "Prints the completion script for a shell."),
     "context": (context, "Manages contexts: names for clusters."),

@@ -2,7 +2,7 @@
 
 - `verb` and `noun` register commands. Each needs examples, which its help page shows; registering one without
   examples fails.
-- `Options` holds --endpoints, --timeout and --output. They may be given before or after the verb.
+- `Options` holds --endpoints, --tls-*, --timeout and --output. They may come before or after the verb.
 - `run` runs a command's coroutine. Failures become one sentence and an exit code: 0 ok, 1 error, 2 usage,
   3 refused (nothing was changed), 4 outcome unknown.
 
@@ -23,6 +23,7 @@ import click
 from click.core import ParameterSource
 
 import holdfast
+from holdfast._tls.settings import VARIABLES, Tls
 from holdfast.cli import context_file, suggestions
 from holdfast.cli.lazy import asyncio
 from holdfast.cli.parameters import SECONDS
@@ -177,6 +178,23 @@ class Options:
         return self.context.endpoints if self.context else DEFAULT_ENDPOINT
 
     @property
+    def tls(self) -> Tls | bool:
+        """The `tls` of `holdfast.connect`."""
+        found = Tls(*(self._setting(f"tls_{field}") for field in Tls._fields))
+        return found if any(found) else "s://" in self.endpoints.lower()
+
+    def _setting(self, field: str) -> str | None:
+        """A context that was typed counts more than the environment, which is meant for another cluster."""
+        if field in self.typed or (field in self.given and "context" not in self.typed):
+            return self.given[field] or None
+        return getattr(self.context, field, None)
+
+    @property
+    def credentials(self) -> dict[str, Any]:
+        """The arguments of `holdfast.connect` that say whom to trust and who is calling."""
+        return {"tls": self.tls}
+
+    @property
     def timeout_s(self) -> float:
         """The time limit for an operation."""
         of_context = self.context.timeout_s if self.context and "timeout_s" not in self.given else None
@@ -250,8 +268,25 @@ def complete_context(_ctx: click.Context, _parameter: click.Parameter, typed: st
     return sorted(name for name in context_file.read().named if name.startswith(typed))
 
 
+def tls_options(function: Function) -> Function:
+    """--tls-ca, --tls-cert, --tls-key and --tls-server-name."""
+    texts = {
+        "server_name": ("NAME", "Name in the nodes' certificates, if not their host."),
+        "key": ("FILE", "Key of the client certificate."),
+        "cert": ("FILE", "Client certificate."),
+        "ca": ("FILE", "Use TLS, and trust these CAs."),
+    }
+    for field, (metavar, text) in texts.items():
+        function = click.option(
+            f"--tls-{field.replace('_', '-')}", metavar=metavar, envvar=VARIABLES[field], expose_value=False,
+            callback=_store_as(f"tls_{field}"), help=text,
+        )(function)  # fmt: skip
+    return function
+
+
 def endpoints_option(function: Function) -> Function:
     """--endpoints, --context and --timeout. Eager, because they decide the default of --namespace."""
+    function = tls_options(function)
     function = click.option(
         "--timeout", type=SECONDS, expose_value=False, callback=_store_as("timeout_s"), is_eager=True,
         help="Time limit for an operation, such as 500ms or 5s. Default: 5s.",

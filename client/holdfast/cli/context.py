@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
 
+from holdfast._tls.settings import Tls
 from holdfast.cli import context_file
-from holdfast.cli.commands import Options, complete_context, note, noun, output_option, verb
+from holdfast.cli.commands import Options, complete_context, note, noun, output_option, tls_options, verb
 from holdfast.cli.output import print_json, print_table
 from holdfast.cli.parameters import SECONDS
 from holdfast.errors import HoldfastError
@@ -27,6 +29,9 @@ $ holdfast context add prod --endpoints 10.0.0.1:7400,10.0.0.2:7400
 
 # With a namespace for commands without -n, and more time
 $ holdfast context add fleet --endpoints 10.0.0.1:7400 --namespace devices --timeout 10s
+
+# With TLS
+$ holdfast context add prod --endpoints cache-1:7400 --tls-ca ca.crt --tls-cert me.crt --tls-key me.key
 
 # Change it
 $ holdfast context add fleet --endpoints 10.0.0.7:7400 --replace
@@ -99,6 +104,7 @@ def _note_environment(options: Options) -> None:
 )
 @click.option("-n", "--namespace", help="Namespace of commands without -n.")
 @click.option("--timeout", metavar="DURATION", help="Time limit of commands without --timeout, such as 10s.")
+@tls_options
 @click.option("--replace", is_flag=True, help="Replace the context of this name.")
 @output_option
 @click.pass_obj
@@ -109,15 +115,19 @@ def add(
 
     It is stored in ~/.config/holdfast/config.toml, or in the file that HOLDFAST_CONFIG names.
     """
-    from holdfast._connect import parse_endpoints  # loads gRPC
+    from holdfast._connect import find_credentials, parse_endpoints  # loads gRPC
 
+    tls = {field: _typed_tls(options, field) for field in Tls._fields}
     try:
         parse_endpoints(nodes)
+        if any(tls.values()):
+            find_credentials(Tls(**tls), nodes)
     except HoldfastError as problem:
-        raise click.UsageError(f"--{problem.message}") from None
+        raise click.UsageError(f"--{problem.message}".replace("--tls.", "--tls-")) from None
     if timeout is not None:
         SECONDS.convert(timeout, None, None)
     wanted = {"endpoints": nodes, "namespace": namespace, "timeout": timeout}
+    wanted |= {f"tls_{field}": value for field, value in tls.items()}
     with context_file.changing() as document:
         tables = document.setdefault("contexts", {})
         if name in tables and not replace:
@@ -131,6 +141,14 @@ def add(
         if "current" not in document:
             document["current"] = name
     _print(options, name, f"context {name} is stored")
+
+
+def _typed_tls(options: Options, field: str) -> str | None:
+    """A TLS option of the command line. Files get their full path: the context is used in other folders."""
+    if f"tls_{field}" not in options.typed:
+        return None
+    value: str = options.given[f"tls_{field}"]
+    return (value if field == "server_name" else str(Path(value).expanduser().absolute())) or None
 
 
 def _print(options: Options, name: str, text: str) -> None:

@@ -6,6 +6,7 @@
     endpoints = "10.0.0.1:7400,10.0.0.2:7400"
     namespace = "devices"        # optional: the default of -n
     timeout = "10s"              # optional: the default of --timeout
+    tls_ca = "/etc/ca.crt"       # optional, as tls_cert, tls_key and tls_server_name
 
 The file is $HOLDFAST_CONFIG, or holdfast/config.toml in $XDG_CONFIG_HOME or ~/.config. A change keeps
 everything else in it, and replaces it at once: another command reads the old or the new file.
@@ -14,8 +15,6 @@ everything else in it, and replaces it at once: another command reads the old or
 from __future__ import annotations
 
 import os
-import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,6 +23,7 @@ from typing import Any, NamedTuple
 import click
 
 from holdfast.cli.parameters import SECONDS
+from holdfast.cli.safe_files import locked, replace_file
 
 
 class Context(NamedTuple):
@@ -33,6 +33,10 @@ class Context(NamedTuple):
     endpoints: str
     namespace: str | None
     timeout: str | None
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    tls_key: str | None = None
+    tls_server_name: str | None = None
 
     @property
     def timeout_s(self) -> float | None:
@@ -115,7 +119,7 @@ def _context(name: str, table: Any) -> Context:
         if field in table and not (isinstance(table[field], str) and table[field].strip()):
             text = f"contexts.{name}.{field} must be text in quotes, not {table[field]!r}"
             raise _WrongContentError(text)
-    found = Context(name, table["endpoints"], table.get("namespace"), table.get("timeout"))
+    found = Context(name, table["endpoints"], *map(table.get, Context._fields[2:]))
     try:
         found.timeout_s  # noqa: B018 it is parsed here, so that the message names the file
     except ValueError as problem:
@@ -134,39 +138,10 @@ def changing() -> Iterator[Any]:
     path = config_path().resolve()  # a link stays one
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with _locked(path.parent):
+        with locked(path.parent):
             read()  # refuses a damaged file
             document = tomlkit.parse(_text(path))
             yield document
-            _replace(path, tomlkit.dumps(document))
+            replace_file(path, tomlkit.dumps(document).encode())
     except OSError as problem:
         raise click.ClickException(f"cannot write {path}: {problem.strerror}") from None
-
-
-@contextmanager
-def _locked(folder: Path) -> Iterator[None]:
-    """Two commands change the file one after the other."""
-    if sys.platform == "win32":
-        yield
-        return
-    import fcntl
-
-    held = os.open(folder, os.O_RDONLY)
-    try:
-        fcntl.flock(held, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(held)
-
-
-def _replace(path: Path, text: str) -> None:
-    file = tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, delete=False)  # noqa: SIM115
-    try:  # mode 0600
-        with file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        Path(file.name).replace(path)
-    except BaseException:
-        Path(file.name).unlink()
-        raise

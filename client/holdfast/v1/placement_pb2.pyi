@@ -169,6 +169,8 @@ class Node(_message.Message):
     HEARD_MS_AGO_FIELD_NUMBER: _builtins.int
     UNCOUNTED_SHARDS_FIELD_NUMBER: _builtins.int
     PEER_PORT_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    INSECURE_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """gRPC address, HOST:PORT."""
@@ -209,6 +211,10 @@ class Node(_message.Message):
     """How many of its shards `bytes` lacks, because no leader has reported their size yet."""
     peer_port: _builtins.int
     """The port at which other nodes connect to it. 0: the port of `address` + 10000."""
+    tls: _builtins.str
+    """Its TLS mode: off, allow, prefer or require. Empty: not known."""
+    insecure: _builtins.bool
+    """It accepts plaintext from other machines."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -235,10 +241,12 @@ class Node(_message.Message):
         heard_ms_ago: _builtins.int = ...,
         uncounted_shards: _builtins.int = ...,
         peer_port: _builtins.int = ...,
+        tls: _builtins.str = ...,
+        insecure: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "labels", b"labels", "leaders", b"leaders", "peer_port", b"peer_port", "pid", b"pid", "replicas", b"replicas", "state", b"state", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "peer_port", b"peer_port", "pid", b"pid", "replicas", b"replicas", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -95,10 +95,14 @@ class Acceptor:
         """
         loop = asyncio.get_running_loop()
         found = await self._resolve(host, port)
+        if host == "::":  # all interfaces, as for gRPC
+            found += await self._resolve("0.0.0.0", port)  # noqa: S104
         missing: OSError | None = None
         for address in dict.fromkeys(str(info[4][0]) for info in found):
             try:
-                server = await loop.create_server(lambda: PeerStream(accepted=self._accepted), address, port)
+                server = await loop.create_server(
+                    lambda: PeerStream(accepted=self._accepted, tls=self._rules.tls), address, port
+                )
             except OSError as problem:
                 if problem.errno != errno.EADDRNOTAVAIL:
                     raise
@@ -129,10 +133,12 @@ class Acceptor:
             stream.close(encode_goodbye(_CLOSING))
             return
         if len(self._pending) >= PENDING_MAX:
-            next(iter(self._pending.values())).cancel()
+            oldest = next(iter(self._pending))
+            self._pending.pop(oldest).cancel()
+            oldest.close(encode_goodbye(Goodbye("too many connections wait for a handshake")))
         task = asyncio.get_running_loop().create_task(self._shake_hands(stream))
         self._pending[stream] = task
-        task.add_done_callback(lambda _: self._pending.pop(stream))
+        task.add_done_callback(lambda _: self._pending.pop(stream, None))
 
     async def _shake_hands(self, stream: PeerStream) -> None:
         """Reads the hello of one lane. The second lane's hello opens the link."""
@@ -152,18 +158,16 @@ class Acceptor:
             stream.close(encode_goodbye(Goodbye("the handshake took too long")))
         except OSError:
             stream.close()  # the other side closed it before its hello
-        except asyncio.CancelledError:
-            stream.close(encode_goodbye(Goodbye("too many connections wait for a handshake")))
-            raise
         except Exception:
             log.exception("peer.greeting_failed from %s", stream.peer)
             stream.close(encode_goodbye(Goodbye("an internal error", lasting=True)))
 
     def _check(self, stream: PeerStream, hello: Hello) -> None:
         """Raises _RefusedError if this node does not accept links from the sender."""
-        objection = self._rules.objection(hello)
-        if self._rules.is_unknown_acquaintance(hello):
+        objection = self._rules.certificate_objection(stream.certificate, hello)
+        if not objection and self._rules.is_unknown_acquaintance(hello):
             self._owner.met_unknown_node(hello)
+        objection = objection or self._rules.objection(hello)
         is_query = hello.epoch == duplicate_identity.QUERY_EPOCH
         if not objection and not is_query and hello.node > self._rules.hello.node:
             objection = f"node {hello.node} waits to be dialled by node {self._rules.hello.node}"

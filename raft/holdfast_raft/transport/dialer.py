@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import logging
 import random
+import socket
 from collections.abc import Mapping
 
 from holdfast_raft.transport import handshake_rules
@@ -22,7 +23,7 @@ from holdfast_raft.transport.handshake_codec import (
 )
 from holdfast_raft.transport.handshake_rules import EPOCH_MAX, Backoff, HandshakeRules, RefusedError
 from holdfast_raft.transport.link import Link, LinkOwner
-from holdfast_raft.transport.stream import PeerStream
+from holdfast_raft.transport.stream import PeerStream, dial
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +57,8 @@ class Dialer:
             except (RefusedError, WireError) as error:
                 self._rules.log_refusal(peer, str(error))
                 refused = True
+            except socket.gaierror as error:
+                self._rules.log_refusal(peer, f"its host name does not resolve: {error.strerror}")
             except OSError as error:  # includes TimeoutError
                 log.debug("peer.unreachable %s: %s", peer, error)
             except Exception:
@@ -98,9 +101,9 @@ class Dialer:
         hello = encode_hello(self._rules.hello._replace(epoch=self._epoch))
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             for lane in ("control", "bulk"):
-                streams.append(await self._open(lane))
+                streams.append(await dial(self._addresses[self._peer], lane, self._rules.tls))
                 streams[-1].write(hello)
-            answers = [self._read_answer(await stream.first_envelope()) for stream in streams]
+            answers = [self._read_answer(await stream.first_envelope(), stream) for stream in streams]
         if answers[0] != answers[1] or answers[0].node != self._peer or answers[0].epoch != self._epoch:
             raise RefusedError(f"answered as {answers[0]} on control and {answers[1]} on bulk")
         objection = self._rules.objection(answers[0])
@@ -109,16 +112,13 @@ class Dialer:
         self._rules.forget_refusal(self._describe_peer())
         return self._owner.open_link(answers[0], streams[0], streams[1])
 
-    async def _open(self, lane: str) -> PeerStream:
-        host, _, port = self._addresses[self._peer].rpartition(":")
-        _, stream = await asyncio.get_running_loop().create_connection(
-            lambda: PeerStream(lane), host.strip("[]"), int(port)
-        )
-        return stream
-
-    def _read_answer(self, envelope: bytes) -> Hello:
+    def _read_answer(self, envelope: bytes, stream: PeerStream) -> Hello:
         """The peer's hello. Raises RefusedError if a retry is useless, otherwise OSError."""
         answer = decode_greeting(envelope)
+        expected = self._rules.hello._replace(node=self._peer, address=self._addresses[self._peer])
+        claimed = answer if isinstance(answer, Hello) else expected
+        if objection := self._rules.certificate_objection(stream.certificate, claimed):
+            raise RefusedError(objection)
         if isinstance(answer, Hello):
             return answer
         if answer.newest_epoch < EPOCH_MAX:

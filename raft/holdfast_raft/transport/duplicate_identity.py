@@ -17,7 +17,7 @@ from holdfast_raft.transport import handshake_rules
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello, WireError, decode_greeting, encode_hello
 from holdfast_raft.transport.handshake_rules import HandshakeRules
 from holdfast_raft.transport.link import Link
-from holdfast_raft.transport.stream import PeerStream
+from holdfast_raft.transport.stream import PeerStream, dial
 
 QUERY_EPOCH: Final = (1 << 64) - 1
 """The epoch of a hello that only asks. No link has it, and older versions refuse it immediately."""
@@ -77,13 +77,10 @@ async def ask_peer(rules: HandshakeRules, address: str, met: int = 0) -> Goodbye
 
     met: the peer's incarnation, if known. Returns None if the peer does not answer.
     """
-    host, _, port = address.rpartition(":")
     stream: PeerStream | None = None
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
-            _, stream = await asyncio.get_running_loop().create_connection(
-                lambda: PeerStream("control"), host.strip("[]"), int(port)
-            )
+            stream = await dial(address, "control", rules.tls)
         stream.write(encode_hello(rules.hello._replace(epoch=QUERY_EPOCH, met=met)))
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             answer = decode_greeting(await stream.first_envelope())

@@ -32,6 +32,7 @@ class Hello(NamedTuple):
         peer_address: the address for other nodes.
         met: the incarnation of the receiver, if the sender has met it. Otherwise 0.
         program_level: the highest feature level that the sender's program knows.
+        tls, insecure: the sender's TLS mode, and whether it takes plaintext from other machines; for people.
     """
 
     cluster_id: str
@@ -47,6 +48,8 @@ class Hello(NamedTuple):
     peer_address: str = ""
     met: int = 0
     program_level: int = 0
+    tls: str = ""
+    insecure: bool = False
 
 
 class Goodbye(NamedTuple):

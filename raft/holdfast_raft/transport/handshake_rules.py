@@ -14,6 +14,7 @@ from typing import Protocol
 
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.handshake_codec import Hello
+from holdfast_raft.transport.tls import Certificate, PeerTls
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +35,8 @@ REFUSAL_CHARS_MAX = 300
 
 EPOCH_MAX = 1 << 63
 """No clock gives such an epoch. If it were accepted, its sender could never connect again."""
+
+_OTHER_CLUSTER = "correct the addresses of the nodes, or `cluster_id`"
 
 
 class RefusedError(Exception):
@@ -60,18 +63,36 @@ class KnownNodes(Protocol):
 class HandshakeRules:
     """Decides whether to accept a peer, and logs refusals."""
 
-    def __init__(self, hello: Hello, peers: Mapping[int, str], known: KnownNodes, clock: Clock) -> None:
+    def __init__(
+        self,
+        hello: Hello,
+        peers: Mapping[int, str],
+        known: KnownNodes,
+        clock: Clock,
+        tls: PeerTls | None = None,
+    ) -> None:
         """hello: of this node. peers: addresses by node id; may change later."""
         self.hello = hello
+        self.tls = tls
         self._peers = peers
         self._known = known
         self._clock = clock
         self._refusals: dict[str, str] = {}
 
+    def certificate_objection(self, certificate: Certificate | None, hello: Hello) -> str:
+        """Why the certificate does not prove the hello. Ask this first: `objection` stores what it reads.
+
+        certificate None: the stream is plaintext, which this node permits.
+        """
+        return "" if self.tls is None or certificate is None else self.tls.objection(certificate, hello)
+
     def objection(self, hello: Hello) -> str:
         """Why the sender of this hello is refused. Empty: it is accepted."""
         if hello.cluster_id != self.hello.cluster_id:
-            return f"node {hello.node} is of cluster {hello.cluster_id!r}, not of {self.hello.cluster_id!r}"
+            return (
+                f"node {hello.node} is of cluster {hello.cluster_id!r}, not of {self.hello.cluster_id!r}: "
+                + _OTHER_CLUSTER
+            )
         if hello.node not in self._peers:
             return f"node {hello.node} is not a peer of node {self.hello.node}"
         if hello.program_level < self._known.active_level:

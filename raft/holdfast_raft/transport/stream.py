@@ -3,6 +3,8 @@
     once, by the dialling node:  24 bytes for the protocol, its version and the lane
     then, each way:              length (4 bytes, big endian) and an envelope of that length
 
+With TLS, all of this is inside the TLS session. The accepting side recognises TLS by the first byte.
+
 An envelope of length 0 is a keepalive. The first envelope of each side is its hello; read it with
 `first_envelope`. Nothing after it is read from the socket before `deliver_to`, so early messages wait in the
 kernel.
@@ -17,11 +19,13 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+import ssl
 import struct
 from collections.abc import Callable
 from typing import Final, cast
 
 from holdfast_raft.transport.handshake_codec import WireError
+from holdfast_raft.transport.tls import HANDSHAKE_BYTE, Certificate, PeerTls, TlsSession
 
 ENVELOPE_BYTES_MAX: Final = 16 << 20
 """Limit for an envelope. A larger length is refused before the envelope is read."""
@@ -48,6 +52,15 @@ LINGER_BYTES: Final = 64 << 10
 UNANSWERED_MS: Final = 4000
 """The kernel ends a connection if sent bytes are not acknowledged within this time."""
 
+_PLAINTEXT_REFUSED: Final = (
+    "the connection is plaintext, but the accepting node requires TLS: give the dialling node a certificate"
+    ' and tls.mode "prefer" or "require"'
+)
+_TLS_REFUSED: Final = (
+    "the connection uses TLS, but the accepting node has no certificate: give it one, or set tls.mode"
+    ' "allow" on the dialling node until all nodes have one'
+)
+
 
 class PeerStream(asyncio.Protocol):
     """See the module docstring. Created by the dialler with `lane`, or by a listening server with `accepted`.
@@ -57,8 +70,18 @@ class PeerStream(asyncio.Protocol):
         lost: done when the connection has ended. The result is the error, or None if the peer closed it.
     """
 
-    def __init__(self, lane: str = "", accepted: Callable[[PeerStream], None] | None = None) -> None:
-        """lane: for a stream that this node dials. accepted: called with each stream that a peer dials."""
+    def __init__(
+        self,
+        lane: str = "",
+        accepted: Callable[[PeerStream], None] | None = None,
+        tls: PeerTls | None = None,
+        host: str = "",
+    ) -> None:
+        """lane, host: for a stream that this node dials. accepted: called with each one that a peer dials."""
+        self._tls = tls
+        self._host = host
+        self._session: TlsSession | None = None
+        self._awaits_first_byte = accepted is not None
         loop = self._loop = asyncio.get_running_loop()
         self.lane = lane
         self.lost: asyncio.Future[Exception | None] = loop.create_future()
@@ -83,6 +106,11 @@ class PeerStream(asyncio.Protocol):
         return str(name[0]) if name else "?"
 
     @property
+    def certificate(self) -> Certificate | None:
+        """The verified certificate of the other side, after its first envelope. None: plaintext."""
+        return self._session.certificate if self._session is not None else None
+
+    @property
     def unsent_bytes(self) -> int:
         """Bytes that the kernel has not accepted yet. 0 if the connection is closing."""
         return 0 if self._transport.is_closing() else self._transport.get_write_buffer_size()
@@ -104,9 +132,12 @@ class PeerStream(asyncio.Protocol):
 
     def write(self, envelope: bytes) -> None:
         """Sends an envelope. Does nothing if the connection is closing."""
+        self._write(_LENGTH.pack(len(envelope)) + envelope)
+
+    def _write(self, data: bytes) -> None:
         if self._transport.is_closing():
             return  # the owner learns of the end through `lost`
-        self._transport.write(_LENGTH.pack(len(envelope)) + envelope)
+        (self._session or self._transport).write(data)
 
     @property
     def is_closed_by_peer(self) -> bool:
@@ -139,13 +170,39 @@ class PeerStream(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         _tune(transport.get_extra_info("socket"))
-        if self._accepted is None:
-            self._transport.write(PREAMBLES[self.lane])
-        else:
+        if self._accepted is not None:
             self._accepted(self)
+            return
+        context = self._tls.dialling_context() if self._tls is not None else None
+        if context is not None:
+            self._session = TlsSession(context, self._transport.write, self._host)
+            self._session.receive(b"", self._buffer)  # starts the handshake
+        self._write(PREAMBLES[self.lane])
+
+    def _choose_protocol(self, data: bytes) -> None:
+        self._awaits_first_byte = False
+        if not data.startswith(HANDSHAKE_BYTE):
+            if self._tls is not None and not self._tls.accepts_plaintext:
+                self._fail(WireError(_PLAINTEXT_REFUSED))
+        elif self._tls is None:
+            self._fail(WireError(_TLS_REFUSED))
+        else:
+            self._session = TlsSession(self._tls.accepting_context(), self._transport.write)
 
     def data_received(self, data: bytes) -> None:
-        self._buffer += data
+        if self._awaits_first_byte:
+            self._choose_protocol(data)
+        if self._ignores_input:
+            return
+        if self._session is None:
+            self._buffer += data
+        else:
+            try:
+                self._session.receive(data, self._buffer)
+            except ssl.SSLError as problem:
+                assert self._tls is not None, "it has made the session"
+                self._fail(WireError(self._tls.explain(problem)))
+                return
         self._read_frames()
         if not self._input_bytes:
             self._loop.call_soon(self._next_pass)
@@ -191,13 +248,17 @@ class PeerStream(asyncio.Protocol):
                     self._first_envelope.set_result(envelope)
                     break
         except WireError as error:
-            self._ignores_input = True
-            if not self._first_envelope.done():
-                self._fail_first_envelope(error)
-            if not self.lost.done():
-                self.lost.set_result(error)
+            self._fail(error)
         finally:
             del buffer[:at]
+
+    def _fail(self, error: WireError) -> None:
+        """Reads no more. The owner closes the stream."""
+        self._ignores_input = True
+        if not self._first_envelope.done():
+            self._fail_first_envelope(error)
+        if not self.lost.done():
+            self.lost.set_result(error)
 
     def _read_preamble(self) -> bool:
         """Reads the first 24 bytes. False: some are still missing. Raises WireError if they are wrong."""
@@ -221,6 +282,16 @@ class PeerStream(asyncio.Protocol):
         self._first_envelope.set_exception(error)
         # Marks the exception as retrieved, because there may be no waiting caller.
         self._first_envelope.exception()
+
+
+async def dial(address: str, lane: str, tls: PeerTls | None) -> PeerStream:
+    """Connects to HOST:PORT. Raises OSError."""
+    host, _, port = address.rpartition(":")
+    host = host.strip("[]")
+    _, stream = await asyncio.get_running_loop().create_connection(
+        lambda: PeerStream(lane, tls=tls, host=host.rstrip(".")), host, int(port)
+    )
+    return stream
 
 
 def _tune(peer: socket.socket) -> None:

@@ -4,7 +4,7 @@ This module keeps the table of open links and implements the interface in base.p
 queue is full, a stream breaks or bytes are malformed, it ends the link; it never skips a message.
 
 It ends a link without any input, but it does not decide whether a peer is alive: the driver's heartbeats do.
-It does not encrypt. By default a node listens only on loopback addresses.
+Encryption and certificates are in tls.py.
 
 Source: docs/design/replication.md#replicas-and-connections; PySyncObj PR #194 (two live sockets for one
 node).
@@ -28,6 +28,7 @@ from holdfast_raft.transport.handshake_rules import HandshakeRules, KnownNodes
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.transport.stream import PeerStream
+from holdfast_raft.transport.tls import PeerTls
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +72,7 @@ class TcpTransport:
         *,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
+        tls: PeerTls | None = None,
         control_bytes_max: int = CONTROL_BYTES_MAX,
         bulk_bytes_max: int = BULK_BYTES_MAX,
     ) -> None:
@@ -82,6 +84,7 @@ class TcpTransport:
             listener: receives news about peers, from `listen` or `start` on.
             loop: the event loop for all connections.
             clock: its wall clock determines the epochs.
+            tls: this node's certificates; None: plaintext.
             control_bytes_max: limit for the queue of a control lane.
             bulk_bytes_max: limit for the queue of a bulk lane.
         """
@@ -91,7 +94,7 @@ class TcpTransport:
         self._loop = loop
         self._limits = (control_bytes_max, bulk_bytes_max)
         self._peers: dict[int, str] = {}  # addresses by node id
-        self._rules = HandshakeRules(hello, self._peers, known_nodes, clock)
+        self._rules = HandshakeRules(hello, self._peers, known_nodes, clock, tls)
         self._acceptor = Acceptor(self._rules, self)
         self._receiver: Receiver = _NoReceiver()
         self._links: dict[int, Link] = {}
@@ -100,6 +103,7 @@ class TcpTransport:
         self._last_encoded: tuple[PeerMessage | None, bytes] = (None, b"")
         self._dialers: dict[int, tuple[Dialer, asyncio.Task[None]]] = {}
         self._cancelled: set[asyncio.Task[None]] = set()  # dialers of removed peers
+        self._outdated: list[Link] = []  # made with earlier certificates
         self._dials = False
         self._next_check: asyncio.TimerHandle | None = None
         self._asking: asyncio.Task[None] | None = None
@@ -195,6 +199,10 @@ class TcpTransport:
                 self._disconnect(peer, "its address has changed")
         for peer in self._peers:
             self._dial(peer)
+
+    def renew_links(self) -> None:
+        """Replaces the open links after a change of certificates: one a second, so majorities remain."""
+        self._outdated = list(self._links.values())
 
     async def close(self) -> None:
         """Ends all links and tells the peers that this process is ending."""
@@ -306,6 +314,8 @@ class TcpTransport:
         self._next_check = self._loop.call_later(CHECK_SECONDS, self._check_links)
         for link in list(self._links.values()):
             link.check()
+        if self._outdated:
+            self._end(self._outdated.pop(), "its certificates have changed")
 
     def _end(self, link: Link, why: str, *, closing: bool = False) -> None:
         """Ends the link, if it has not ended, and reports the end once to the receiver."""

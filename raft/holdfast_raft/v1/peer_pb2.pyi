@@ -83,6 +83,8 @@ class Hello(_message.Message):
     PEER_ADDRESS_FIELD_NUMBER: _builtins.int
     MET_FIELD_NUMBER: _builtins.int
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    INSECURE_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node: _builtins.int
     incarnation: _builtins.int
@@ -107,6 +109,9 @@ class Hello(_message.Message):
     """The incarnation of the receiver when the sender met it. 0: they have not met, or an older version."""
     program_level: _builtins.int
     """The highest feature level that the sender's program knows."""
+    tls: _builtins.str
+    """As in holdfast.v1.Node, for people."""
+    insecure: _builtins.bool
     def __init__(
         self,
         *,
@@ -123,10 +128,12 @@ class Hello(_message.Message):
         peer_address: _builtins.str = ...,
         met: _builtins.int = ...,
         program_level: _builtins.int = ...,
+        tls: _builtins.str = ...,
+        insecure: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "cluster_id", b"cluster_id", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "cluster_id", b"cluster_id", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -32,7 +32,6 @@ def test_endpoints_may_be_written_as_urls():
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
-        ("https://a:1", "do not serve TLS"),
         ("::1:7400", r"write \[::1\]:7400"),
         ("a", "with the default port it is a:7400"),
         (("127.0.0.1", 7400), "str, not int"),

@@ -27,8 +27,10 @@ from holdfast_node.data_directory import (
     refuse_strangers,
 )
 from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.forward import Forwarder
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +39,7 @@ LIST_METHOD = "/holdfast.v1.Placement/ListNodes"
 ATTEMPTS = 20
 PAUSE_S = 0.5
 TIMEOUT_S = 5.0
+_FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED)
 
 
 class JoinRefusedError(Exception):
@@ -115,7 +118,7 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
     """
     request = pb.JoinClusterRequest(
         address=config.advertise,
-        http=config.http_address,
+        http=config.advertised_http,
         zone=config.zone,
         weight=config.weight,
         incarnation=incarnation,
@@ -123,26 +126,31 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
         peer_port=config.advertised_peer_port,
     )
     problem = ""
-    async with grpc.aio.insecure_channel(config.join, options=(("grpc.enable_http_proxy", 0),)) as channel:
-        call = channel.unary_unary(
-            METHOD,
-            request_serializer=pb.JoinClusterRequest.SerializeToString,
-            response_deserializer=pb.JoinClusterResponse.FromString,
-        )
+    channels = Forwarder(NodeCertificates(config) if config.tls is not None else None)
+    try:
         for _ in range(ATTEMPTS):
+            channel = channels.channel(config.join)
+            call = channel.unary_unary(
+                METHOD,
+                request_serializer=pb.JoinClusterRequest.SerializeToString,
+                response_deserializer=pb.JoinClusterResponse.FromString,
+            )
             if is_known:
                 request.address = await _kept_address(channel, incarnation) or config.advertise
             try:
                 answer: pb.JoinClusterResponse = await call(request, timeout=TIMEOUT_S)
             except grpc.aio.AioRpcError as failure:
                 problem = str(errors.from_peer(failure, is_write=False))
-                if failure.code() in (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED):
+                cause = await channels.diagnose(config.join, failure.details() or "")
+                if cause or failure.code() in _FINAL:
                     raise JoinRefusedError(
-                        f"this node cannot join through {config.join}: {problem}"
+                        f"this node cannot join through {config.join}: {cause or problem}"
                     ) from None
                 await asyncio.sleep(PAUSE_S)
             else:
                 return answer
+    finally:
+        await channels.close()
     raise JoinRefusedError(
         f"this node cannot join through {config.join}: {problem}. If no node serves there, correct --join, or"
         " start that node first"

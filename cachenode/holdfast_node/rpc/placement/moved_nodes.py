@@ -20,10 +20,11 @@ from typing import Any
 import grpc
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.config import Config
+from holdfast_node.config import Config, local_address, split_address
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.forward import Forwarder
 
 log = logging.getLogger(__name__)
 
@@ -42,6 +43,7 @@ class AddressUpdates:
         config: Config,
         incarnation: int,
         book: AddressBook,
+        channels: Forwarder,
         *,
         is_connected: Callable[[int], bool],
         moved: Callable[[int, str], None],
@@ -53,6 +55,7 @@ class AddressUpdates:
             config: of this node.
             incarnation: of its data directory.
             book: what it knows of the others.
+            channels: to the nodes.
             is_connected: whether a peer is.
             moved: called with the new address of a peer.
             level: the active feature level.
@@ -60,6 +63,8 @@ class AddressUpdates:
         self._config = config
         self._incarnation = incarnation
         self._book = book
+        self._channels = channels
+        self._itself = local_address(config.address)
         self._is_connected = is_connected
         self._moved = moved
         self._level = level
@@ -100,20 +105,18 @@ class AddressUpdates:
     async def _announce(self) -> None:
         """Reports the address of this node to the placement group."""
         config = self._config
-        nodes = await self._ask(config.address, "ListNodes", pb.ListNodesRequest(), pb.ListNodesResponse)
+        nodes = await self._ask(self._itself, "ListNodes", pb.ListNodesRequest(), pb.ListNodesResponse)
         if nodes is None or not any(self._is_me(node) for node in nodes.nodes):
             return  # the placement group has no leader yet, or does not know this node
         request = pb.JoinClusterRequest(
             address=config.advertise,
-            http=config.http_address,
+            http=config.advertised_http,
             zone=config.zone,
             incarnation=self._incarnation,
             program_level=LEVEL_MAX,
             peer_port=self._peer_port(),
         )
-        if await self._ask(
-            config.address, "JoinCluster", request, pb.JoinClusterResponse, logs_refusals=True
-        ):
+        if await self._ask(self._itself, "JoinCluster", request, pb.JoinClusterResponse, logs_refusals=True):
             log.info("node.moved node=%d address=%s", config.node, config.advertise)
 
     def _is_me(self, node: pb.Node) -> bool:
@@ -137,20 +140,20 @@ class AddressUpdates:
         self, address: str, name: str, request: Any, response: Any, *, logs_refusals: bool = False
     ) -> Any:
         """Returns the answer, or None. logs_refusals: log each new reason of a refusal once."""
-        async with grpc.aio.insecure_channel(address, options=(("grpc.enable_http_proxy", 0),)) as channel:
-            call = channel.unary_unary(
-                METHOD + name,
-                request_serializer=type(request).SerializeToString,
-                response_deserializer=response.FromString,
-            )
-            try:
-                return await call(request, timeout=TIMEOUT_S)
-            except grpc.aio.AioRpcError as failure:
-                why = str(errors.from_peer(failure, is_write=False))
-                if logs_refusals and why != self._last_refusal:
-                    self._last_refusal = why
-                    log.warning(
-                        "node.move_refused: the cluster does not take %s for this node's address: %s",
-                        self._config.advertise, why,
-                    )  # fmt: skip
-                return None
+        host = split_address("advertise", self._config.advertise)[0] if address == self._itself else None
+        call = self._channels.channel(address, host).unary_unary(
+            METHOD + name,
+            request_serializer=type(request).SerializeToString,
+            response_deserializer=response.FromString,
+        )
+        try:
+            return await call(request, timeout=TIMEOUT_S)
+        except grpc.aio.AioRpcError as failure:
+            why = str(errors.from_peer(failure, is_write=False))
+            if logs_refusals and why != self._last_refusal:
+                self._last_refusal = why
+                log.warning(
+                    "node.move_refused: the cluster does not take %s for this node's address: %s",
+                    self._config.advertise, why,
+                )  # fmt: skip
+            return None

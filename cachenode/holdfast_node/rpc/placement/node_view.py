@@ -17,3 +17,5 @@ class NodeView(NamedTuple):
     version: str
     clock_offset_ms: int
     program_level: int | None = None
+    tls: str = ""
+    insecure: bool = False

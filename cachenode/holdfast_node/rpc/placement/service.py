@@ -216,6 +216,8 @@ def _node_message(view: NodeView) -> pb.Node:
         pid=view.pid,
         version=view.version,
         clock_offset_ms=view.clock_offset_ms,
+        tls=view.tls,
+        insecure=view.insecure,
     )
 
 

@@ -166,7 +166,15 @@ def health(ctx: click.Context, options: Options) -> None:
     overview = ask_placement(options, fetch_overview)
     found = list(find_problems(overview))
     if options.is_json:
-        print_json({"healthy": not found, "complaints": found, "unanswered": list(overview.unanswered)})
+        insecure = [node.id for node in overview.nodes if node.insecure]
+        print_json(
+            {
+                "healthy": not found,
+                "complaints": found,
+                "unanswered": list(overview.unanswered),
+                "insecure_nodes": insecure,
+            }
+        )
     elif found:
         for problem in found:
             click.echo(problem)

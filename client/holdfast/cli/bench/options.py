@@ -117,6 +117,7 @@ def plan_of(options: Options, values: dict[str, Any]) -> Plan:
         raise click.UsageError("--level and --bound need gets, and this mix has none: set --get")
     return Plan(
         endpoints=options.endpoints,
+        **options.credentials,
         timeout_s=options.timeout_s,
         namespace=values["namespace"],
         weights=weights,

@@ -12,6 +12,7 @@ import random
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from holdfast._tls.settings import Tls
 from holdfast.cli.bench.zipf import Zipf
 
 PUT: Final = "put"
@@ -42,6 +43,7 @@ class Plan(NamedTuple):
         level: name of the read level. None: linearizable, or bounded if there is a bound_ms.
         zipf: exponent of the keys' popularity. 0: all keys are equally popular.
         fills: whether all keys are written before the load starts.
+        tls: as for `holdfast.connect`.
         share: number of this process, from 0 ...
         shares: ... of this many.
     """
@@ -65,6 +67,7 @@ class Plan(NamedTuple):
     zipf: float
     seed: int
     fills: bool
+    tls: Tls | bool = False
     share: int = 0
     shares: int = 1
 
@@ -124,6 +127,8 @@ class Plan(NamedTuple):
         """Converts the result of `to_json` back."""
         fields = json.loads(text)
         fields["prefixes"] = tuple(bytes.fromhex(prefix) for prefix in fields["prefixes"])
+        if isinstance(fields["tls"], list):
+            fields["tls"] = Tls(*fields["tls"])
         return cls(**fields)
 
 

@@ -44,7 +44,11 @@ async def work() -> None:
     plan = Plan.from_json((await commands.readline()).decode())
     try:
         async with connect(
-            plan.endpoints, namespace=plan.namespace, timeout_s=plan.timeout_s, name="holdfast bench"
+            plan.endpoints,
+            namespace=plan.namespace,
+            timeout_s=plan.timeout_s,
+            name="holdfast bench",
+            tls=plan.tls,
         ) as client:
             await _run(Generator(client, plan, _send_second), plan, commands)
     except HoldfastError as problem:

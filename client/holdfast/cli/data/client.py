@@ -91,6 +91,7 @@ async def open_client(
         timeout_s=options.timeout_s,
         session=token or None,
         name="holdfast cli",
+        **options.credentials,
     ) as client:
         try:
             yield client

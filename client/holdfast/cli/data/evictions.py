@@ -22,7 +22,9 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
     if not isinstance(client._backend, Session):
         return None  # the in-memory fake of tests evicts nothing, and has no nodes that could be asked
     with suppress(HoldfastError, CommandError):
-        async with PlacementClient(options.endpoints, min(options.timeout_s, _TIMEOUT_S)) as placement:
+        async with PlacementClient(
+            options.endpoints, min(options.timeout_s, _TIMEOUT_S), **options.credentials
+        ) as placement:
             replicas, _ = await placement.replicas(await placement.nodes())
         return {
             (replica.shard.group, replica.node): replica.evicted

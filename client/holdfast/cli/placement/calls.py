@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from holdfast.cli.commands import Options, run
+from holdfast.cli.commands import Options, note, run
 from holdfast.cli.placement import client
 
 if TYPE_CHECKING:
@@ -23,7 +23,13 @@ def ask_placement(
         options.note_cluster()
 
     async def work() -> Answer:
-        async with client.PlacementClient(options.endpoints, options.timeout_s) as placement:
-            return await ask(placement)
+        async with client.PlacementClient(
+            options.endpoints, options.timeout_s, **options.credentials
+        ) as placement:
+            answer = await ask(placement)
+            if placement.insecure_nodes and not options.is_json:
+                nodes = ", ".join(map(str, placement.insecure_nodes))
+                note(f"warning: INSECURE. These nodes accept plaintext from other machines: {nodes}")
+            return answer
 
     return run(work(), writes=writes, next_step=next_step, continues=continues)

@@ -14,7 +14,7 @@ import grpc.aio
 
 from holdfast._protocol import wire
 from holdfast._shard_messages import shard_of
-from holdfast.cli.placement.connection import ENDPOINT_TIMEOUT_S, PlacementConnection, why_unanswered
+from holdfast.cli.placement.connection import ENDPOINT_TIMEOUT_S, PlacementConnection
 from holdfast.v1 import placement_pb2
 
 if TYPE_CHECKING:
@@ -49,6 +49,8 @@ class NodeFacts(NamedTuple):
     busy_percent: int = 0
     heard_ms_ago: int = 0  # 0: never
     uncounted_shards: int = 0  # missing in `bytes`
+    tls: str = ""  # off | allow | prefer | require; empty: not known
+    insecure: bool = False
 
     @property
     def is_placed(self) -> bool:
@@ -91,6 +93,9 @@ class MapFacts(NamedTuple):
 class PlacementClient(PlacementConnection):
     """Requests that most commands need. Use as an async context manager."""
 
+    insecure_nodes: tuple[int, ...] = ()
+    """By the latest answer of `nodes`."""
+
     async def map(self) -> MapFacts:
         """The shard map, the cluster id and the placement group."""
         answer = await self.query("GetMap", placement_pb2.GetMapRequest())
@@ -100,6 +105,7 @@ class PlacementClient(PlacementConnection):
     async def nodes(self) -> list[NodeFacts]:
         """All nodes, ordered by id."""
         answer = await self.query("ListNodes", placement_pb2.ListNodesRequest())
+        self.insecure_nodes = tuple(node.id for node in answer.nodes if node.insecure)
         return sorted(map(node_facts, answer.nodes))
 
     async def replicas(
@@ -120,7 +126,7 @@ class PlacementClient(PlacementConnection):
             try:
                 answer = await self.stub(node.address).ListReplicas(request, timeout=self.query_timeout_s)
             except grpc.aio.AioRpcError as failure:
-                unanswered[node.id] = why_unanswered(failure, self.query_timeout_s)
+                unanswered[node.id] = await self.why_unanswered(node.address, failure)
             else:
                 found.extend(_replicas_in(answer, node.id))
 
@@ -190,6 +196,8 @@ def node_facts(message: Any) -> NodeFacts:
         busy_percent=message.busy_percent,
         heard_ms_ago=message.heard_ms_ago,
         uncounted_shards=message.uncounted_shards,
+        tls=message.tls,
+        insecure=message.insecure,
     )
 
 

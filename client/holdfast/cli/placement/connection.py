@@ -20,9 +20,10 @@ from typing import Any, Self
 import grpc
 import grpc.aio
 
-from holdfast._connect import parse_endpoints
+from holdfast._connect import find_credentials, parse_endpoints
 from holdfast._protocol import wire
-from holdfast._session.channels import NO_PROXY
+from holdfast._tls.channel_pool import ChannelPool
+from holdfast._tls.settings import Tls
 from holdfast.cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
@@ -33,9 +34,9 @@ from holdfast.v1.placement_pb2_grpc import PlacementStub
 ENDPOINT_TIMEOUT_S = 2.0
 HEDGE_S = 0.5
 LEADER_HINTS_MAX = 4
+_TLS_FAILED = "cannot be connected to: "
 
 CHANNEL_OPTIONS = (
-    NO_PROXY,
     # A command that polls keeps its connections. gRPC's usual pauses between attempts grow from 1 s to
     # 2 minutes, so the command would find a restarted node late.
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -70,13 +71,13 @@ class UnsupportedVerbError(CommandError):
 class PlacementConnection:
     """Connections to the endpoints. Use as an async context manager."""
 
-    def __init__(self, endpoints: str, timeout_s: float) -> None:
+    def __init__(self, endpoints: str, timeout_s: float, tls: Tls | bool = False) -> None:
         try:
             self._endpoints = list(parse_endpoints(endpoints))
         except HoldfastError as problem:
             raise CommandError(f"--{problem.message}") from None
         self.timeout_s = timeout_s
-        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._channels = ChannelPool(CHANNEL_OPTIONS, find_credentials(tls, endpoints))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} to {','.join(self._endpoints)}>"
@@ -87,16 +88,21 @@ class PlacementConnection:
     async def __aexit__(
         self, kind: type[BaseException] | None, problem: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await asyncio.gather(*(channel.close(None) for channel in self._channels.values()))
+        await self._channels.close()
 
-    def _channel(self, address: str) -> grpc.aio.Channel:
-        if address not in self._channels:
-            self._channels[address] = grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)
-        return self._channels[address]
+    async def why_unanswered(self, address: str, failure: grpc.aio.AioRpcError) -> str:
+        """Why a node gave no answer to a query, to follow the node's name in a sentence."""
+        details = failure.details() or failure.code().name
+        if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
+            return f"did not answer within {self.query_timeout_s:g} s"
+        if "Connection refused" in details:
+            return "refuses connections: it is stopped or still starting"
+        cause = await self._channels.diagnose(address, details)
+        return f"{_TLS_FAILED}{cause}" if cause else f"did not answer: {details}"
 
     def stub(self, address: str) -> Any:
         """The service at one address."""
-        return PlacementStub(self._channel(address))  # type: ignore[no-untyped-call,unused-ignore]
+        return PlacementStub(self._channels.channel(address))  # type: ignore[no-untyped-call,unused-ignore]
 
     async def query(self, method: str, request: Any) -> Any:
         """Returns any endpoint's answer to a request that changes nothing.
@@ -146,7 +152,7 @@ class PlacementConnection:
                     try:
                         answer = call.result()
                     except grpc.aio.AioRpcError as failure:
-                        failures.add(address, failure, self.query_timeout_s)
+                        failures.add(address, failure, await self.why_unanswered(address, failure))
                     else:
                         self._endpoints = [address, *(a for a in self._endpoints if a != address)]
                         return answer
@@ -170,7 +176,10 @@ class PlacementConnection:
         failures = _Failures()
         for address in self._endpoints:
             if not await self._connects(address):
-                failures.add_problem(f"{address}: cannot connect")
+                cause = await self._channels.diagnose(address)
+                failures.add_problem(
+                    f"{address} {_TLS_FAILED}{cause}" if cause else f"{address}: cannot connect"
+                )
                 continue
             try:
                 return await getattr(self.stub(address), method)(request, timeout=timeout_s)
@@ -182,7 +191,7 @@ class PlacementConnection:
 
     async def _connects(self, address: str) -> bool:
         """Whether the endpoint can be reached. The first failed attempt decides."""
-        channel = self._channel(address)
+        channel = self._channels.channel(address)
         try:
             async with asyncio.timeout(ENDPOINT_TIMEOUT_S):
                 state = channel.get_state(try_to_connect=True)
@@ -204,7 +213,7 @@ class _Failures:
         self._old: list[str] = []
         self._problems: list[str] = []
 
-    def add(self, address: str, failure: grpc.aio.AioRpcError, timeout_s: float) -> None:
+    def add(self, address: str, failure: grpc.aio.AioRpcError, why: str) -> None:
         """Notes a failed query. Raises HoldfastError if other endpoints would refuse it too."""
         refusal = refusal_of(failure)
         if refusal is not None:
@@ -214,7 +223,7 @@ class _Failures:
         elif failure.code() is grpc.StatusCode.UNIMPLEMENTED:
             self._old.append(address)
         else:
-            self.add_problem(f"{address} {why_unanswered(failure, timeout_s)}")
+            self.add_problem(f"{address} {why}")
 
     def add_old(self, address: str) -> None:
         """Notes an endpoint that does not support the request."""
@@ -230,6 +239,8 @@ class _Failures:
             return self._refused
         if self._old:
             return UnsupportedVerbError(method, self._old)
+        if all(_TLS_FAILED in problem for problem in self._problems):
+            return CommandError(self._problems[0])
         return CommandError(
             f"no endpoint answers: {'; '.join(self._problems)}. Is the cluster running? Use --endpoints"
             " HOST:PORT[,...] to choose other nodes"
@@ -249,16 +260,6 @@ def _error_of_change(address: str, failure: grpc.aio.AioRpcError) -> Exception:
         " `holdfast node list` before you retry",
         EXIT_UNKNOWN,
     )
-
-
-def why_unanswered(failure: grpc.aio.AioRpcError, timeout_s: float) -> str:
-    """Why a node gave no answer, to follow the node's name in a sentence."""
-    details = failure.details() or failure.code().name
-    if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
-        return f"did not answer within {timeout_s:g} s"
-    if "Connection refused" in details:
-        return "refuses connections: it is stopped or still starting"
-    return f"did not answer: {details}"
 
 
 def refusal_of(failure: grpc.aio.AioRpcError) -> HoldfastError | None:

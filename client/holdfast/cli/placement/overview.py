@@ -157,6 +157,8 @@ def node_fields(node: NodeFacts) -> dict[str, Any]:
         "state": node.state,
         "pid": node.pid or None,
         "version": node.version,
+        "tls": node.tls or None,
+        "insecure": node.insecure,
         "standing": scheduling_state(node),
         "incarnation": f"{node.incarnation:016x}" if node.incarnation else None,
         "labels": dict(node.labels),

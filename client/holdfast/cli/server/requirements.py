@@ -9,7 +9,14 @@ from typing import Final
 from holdfast._process.distribution import conflict, install_command
 from holdfast.cli.commands import CommandError, note
 
-MODULES: Final = ("pysyncobj", "sortedcontainers", "prometheus_client", "grpc_health", "grpc_reflection")
+MODULES: Final = (
+    "pysyncobj",
+    "sortedcontainers",
+    "prometheus_client",
+    "grpc_health",
+    "grpc_reflection",
+    "tornado",
+)
 """The packages of the extra `server` without which a node cannot start."""
 
 

@@ -44,9 +44,17 @@ def register(root: click.Group) -> None:
 @click.option("--data", type=click.Path(path_type=Path, file_okay=False), help="Data directory.")
 @click.option("--zone", help="Failure domain.")
 @click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
+@click.option(
+    "--peer-port", type=click.IntRange(1, 65_535), help="Port for other nodes. Default: gRPC + 10000."
+)
+@click.option("--tls-ca", metavar="FILE", help="The CAs that sign the certificates of nodes and clients.")
+@click.option("--tls-cert", metavar="FILE", help="Certificate of this node.")
+@click.option("--tls-key", metavar="FILE", help="Its private key.")
+@click.option("--insecure", is_flag=True, help="Permit plaintext with other machines.")
 def serve(
     file: Path | None, init: bool, join: str | None, address: str | None, advertise: str | None,
-    http: str | None, data: Path | None, zone: str | None, weight: int | None,
+    http: str | None, data: Path | None, zone: str | None, weight: int | None, peer_port: int | None,
+    tls_ca: str | None, tls_cert: str | None, tls_key: str | None, insecure: bool,
 ) -> None:  # fmt: skip
     """Runs one node until SIGTERM or Ctrl-C.
 
@@ -61,6 +69,7 @@ def serve(
     settings = {
         "--config": file, "--join": join, "--address": address, "--advertise": advertise,
         "--http-address": http, "--data-dir": data, "--zone": zone, "--weight": weight,
+        "--peer-port": peer_port, "--tls-ca": tls_ca, "--tls-cert": tls_cert, "--tls-key": tls_key,
     }  # fmt: skip
     arguments = [text for name, value in settings.items() if value is not None for text in (name, str(value))]
-    sys.exit(main([*arguments, *(["--init"] if init else [])]))
+    sys.exit(main([*arguments, *(["--init"] if init else []), *(["--insecure"] if insecure else [])]))

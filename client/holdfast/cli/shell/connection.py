@@ -41,9 +41,11 @@ class SharedConnection:
         return self._runner.run(work)
 
     def connect(self, endpoints: str, **settings: Any) -> Connecting:
-        """Takes the place of `holdfast.connect`. Other endpoints get a connection of their own."""
-        if endpoints != self._options.endpoints:
-            return self._options.connect(endpoints, **settings)
+        """Takes the place of `holdfast.connect`. Other endpoints or credentials get their own connection."""
+        own = self._options.credentials
+        credentials = {name: settings.pop(name, value) for name, value in own.items()}
+        if endpoints != self._options.endpoints or credentials != own:
+            return self._options.connect(endpoints, **settings, **credentials)
         return Connecting(self._borrow(**settings))
 
     async def _borrow(
@@ -70,6 +72,7 @@ class SharedConnection:
                     timeout_s=timeout_s,
                     session=None,
                     name=name,
+                    **self._options.credentials,
                 )
             return self._client
 

@@ -142,6 +142,8 @@ class Interpreter:
         """The options of the shell, for one command: an option in the line changes only this copy."""
         options = Options(self.connection.connect)
         options.given = {name: getattr(self._options, name) for name in ("endpoints", "output", "timeout_s")}
+        if not isinstance(tls := self._options.tls, bool):
+            options.given |= {f"tls_{field}": value for field, value in tls._asdict().items()}
         options.run_coroutine = self.connection.run
         return options
 

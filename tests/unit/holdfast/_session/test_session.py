@@ -92,7 +92,7 @@ def test_a_hung_leader_is_given_up_with_its_connection(answers_pings):
                 await client.put("k", "1")
                 first.script = lambda _: "silent"
                 first.is_mute = True
-                channels = client._backend.channels._channels
+                channels = client._backend.channels._open
                 before = channels[first.address]
                 cluster.lead(2)
                 result = await client.put("k", "2", timeout_s=30)

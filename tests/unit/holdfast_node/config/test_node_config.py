@@ -98,12 +98,23 @@ def test_a_typo_inside_a_list_names_the_entry() -> None:
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:7400", "10.0.0.1:7400", "example.org:7400", "[2001:db8::1]:1"])
-def test_only_loopback_may_be_listened_on(address: str) -> None:
-    """Other addresses are refused, because this version has no TLS."""
-    caught = refusal({**BASE, "address": address})
+def test_other_machines_need_tls_or_insecure(address: str) -> None:
+    """A mode that also accepts plaintext is not enough."""
+    raw, files = {**BASE, "address": address}, dict.fromkeys(("cert_file", "key_file", "ca_file"), "f")
 
-    assert caught.key == "address"
-    assert "TLS is not available" in caught.message
+    assert refusal(raw).key == "address"
+    assert "TLS is off" in refusal(raw).message
+    assert "accepts plaintext" in refusal({**raw, "tls": {**files, "mode": "prefer"}}).message
+    assert not from_mapping({**raw, "tls": files}).exposed()
+    assert from_mapping({**raw, "insecure": True}).exposed() == {"address": address}
+
+
+def test_a_node_that_listens_everywhere_must_advertise_a_host() -> None:
+    """Its HTTP address is then reported with that host."""
+    raw = {"join": "a:1", "address": "[::]:2", "http_address": "0.0.0.0:3", "data_dir": "d", "insecure": True}
+
+    assert refusal(raw).key == "advertise"
+    assert from_mapping({**raw, "advertise": "[fd00::1]:2"}).advertised_http == "[fd00::1]:3"
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7400", "127.9.9.9:1", "localhost:80", "[::1]:55535"])

@@ -13,7 +13,7 @@ from holdfast.cli.server.supervisor import Supervisor
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.health import Health
-from holdfast_node.monitoring.http import HttpServer
+from holdfast_node.network.http import HttpServer
 
 FULL = "the disk is full: 4.0 MiB are needed"
 

@@ -12,6 +12,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.config import Config, from_mapping
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node_messages import NodeMetadata
+from holdfast_node.rpc.forward import Forwarder
 from holdfast_node.rpc.placement import moved_nodes
 from holdfast_node.rpc.placement.moved_nodes import AddressUpdates
 
@@ -47,6 +48,7 @@ async def looking(
         config,
         77,
         book,
+        channels := Forwarder(),
         is_connected=lambda node: node in connected,
         level=lambda: 1,
         moved=lambda node, address: found.append((node, address)),
@@ -57,6 +59,7 @@ async def looking(
             await asyncio.sleep(0.001)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+    await channels.close()
     return found
 
 

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from holdfast_node.monitoring.http import HEAD_BYTES_MAX, HttpServer, Page, PortInUseError, text
+from holdfast_node.network.http import HEAD_BYTES_MAX, HttpServer, Page, text
+from holdfast_node.network.listener import PortInUseError
 
 
 def failing() -> Page:
@@ -129,3 +130,24 @@ def test_a_port_in_use_is_named() -> None:
         return f"{port}" if str(port) in str(caught.value) else ""
 
     assert serve(scenario)
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET /a HT"])
+def test_slow_clients_do_not_keep_a_probe_out(sent: bytes, monkeypatch) -> None:
+    """The oldest of them loses its connection."""
+    for name in ("http.CONNECTIONS_MAX", "listener.SILENT_MAX"):
+        monkeypatch.setattr(f"holdfast_node.network.{name}", 2)
+    for name in ("http.REQUEST_SECONDS_MAX", "listener.SILENT_S"):
+        monkeypatch.setattr(f"holdfast_node.network.{name}", 1000)
+
+    async def scenario(port: int) -> None:
+        pairs = []
+        for data in [sent] * 8 + [b"GET /a HTTP/1.0\r\n\r\n"]:
+            pairs.append(await asyncio.open_connection("127.0.0.1", port))
+            pairs[-1][1].write(data)
+        assert b"200 OK" in await pairs[-1][0].read()
+        await asyncio.gather(pairs[0][0].read(), return_exceptions=True)
+        for _, writer in pairs:
+            writer.close()
+
+    serve(scenario)

@@ -1,0 +1,125 @@
+"""The gRPC port: its options and limits, and TLS with certificates that change while it is open."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+from collections.abc import AsyncIterator
+from typing import Any
+
+import grpc
+from holdfast._tls.credentials import Pem
+
+from holdfast_node.config import Config, split_address
+from holdfast_node.limits import KIB, MESSAGE_BYTES_MAX
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.listener import PortInUseError, bind
+from holdfast_node.network.relay import Relay
+
+HANDSHAKE_MS = 10_000
+STREAMS_MAX = 10_000
+"""Calls at a time on one connection. A client keeps further ones waiting."""
+METADATA_BYTES_MAX = 16 * KIB
+RESERVED_FILES = 2048
+"""File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
+AGE_GRACE_MS = 60_000
+GRACE_S = 0.5
+"""At shutdown: how long to wait for calls in progress."""
+
+_OPTIONS = (
+    # With SO_REUSEPORT, two processes on one port would each receive some of the calls.
+    ("grpc.so_reuseport", 0),
+    # Bytes of a stream that gRPC reads ahead. By default it buffers MiBs. Requests in that buffer cannot be
+    # refused, so an overloaded node would spend its time on requests that have already expired.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 256 * KIB),
+    # Accepted calls that wait for a handler. With the default of 1000, gRPC cancels some of them at random.
+    ("grpc.server.max_pending_requests", 10_000),
+    ("grpc.server.max_pending_requests_hard_limit", 20_000),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.max_concurrent_streams", STREAMS_MAX),
+    ("grpc.max_metadata_size", METADATA_BYTES_MAX),
+    ("grpc.absolute_max_metadata_size", METADATA_BYTES_MAX),
+    # Detect clients whose host is gone, and allow clients to send keepalives.
+    ("grpc.keepalive_time_ms", 5000),
+    ("grpc.keepalive_timeout_ms", 5000),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.http2.min_ping_interval_without_data_ms", 1000),
+)
+
+
+def check_free(address: str) -> None:
+    """Raises PortInUseError if another process listens there.
+
+    The port is opened last. This check reports a port in use before the data is loaded.
+    """
+    for probe in bind(*split_address("address", address), "gRPC"):
+        probe.close()
+
+
+def server(config: Config, interceptor: Any) -> grpc.aio.Server:
+    """Creates a server without services and ports."""
+    options = [
+        *_OPTIONS,
+        ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
+        ("grpc.max_allowed_incoming_connections", _connections_max(config, files_each=1)),
+    ]
+    if config.tls is not None:
+        options.append(("grpc.max_connection_age_ms", config.tls.connection_age_ms))
+        options.append(("grpc.max_connection_age_grace_ms", min(AGE_GRACE_MS, config.tls.connection_age_ms)))
+    return grpc.aio.server(interceptors=(interceptor,), options=options)
+
+
+def _connections_max(config: Config, files_each: int) -> int:
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return min(config.connections_max, max(files - RESERVED_FILES, files // 2) // files_each)
+
+
+@contextlib.asynccontextmanager
+async def serving(
+    server: grpc.aio.Server, config: Config, tls: NodeCertificates | None
+) -> AsyncIterator[None]:
+    """Keeps the port open. Raises PortInUseError."""
+    async with contextlib.AsyncExitStack() as stack:
+        relay = None
+        if tls is not None and tls.accepts_plaintext:
+            relay = Relay(_connections_max(config, files_each=3))
+            stack.push_async_callback(relay.close)
+            _add_port(server, f"unix-abstract:{relay.target(is_tls=True)}", tls)
+            _add_port(server, f"unix-abstract:{relay.target(is_tls=False)}", None)
+        else:
+            _add_port(server, config.address, tls)
+        await server.start()
+        stack.push_async_callback(server.stop, GRACE_S)
+        if relay is not None:
+            relay.start(bind(*split_address("address", config.address), "gRPC"))
+        yield
+
+
+def _credentials(tls: NodeCertificates) -> grpc.ServerCredentials:
+    used = tls.credentials().pem
+
+    def configuration(pem: Pem) -> Any:
+        assert pem.key is not None
+        assert pem.cert is not None
+        return grpc.ssl_server_certificate_configuration([(pem.key, pem.cert)], pem.ca)
+
+    def fetch() -> Any:
+        """Called on a thread of gRPC before each handshake. None: no change."""
+        nonlocal used
+        before, used = used, tls.credentials().pem
+        return None if used is before else configuration(used)
+
+    return grpc.dynamic_ssl_server_credentials(configuration(used), fetch, tls.settings.require_client_cert)
+
+
+def _add_port(server: grpc.aio.Server, address: str, tls: NodeCertificates | None) -> None:
+    try:
+        if tls is None:
+            server.add_insecure_port(address)
+        else:
+            server.add_secure_port(address, _credentials(tls))
+    except RuntimeError as problem:
+        raise PortInUseError(f"cannot listen on {address} for gRPC: {problem}") from None

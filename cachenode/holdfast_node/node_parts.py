@@ -1,0 +1,352 @@
+"""The parts of a running node, connected to each other. server.py starts and stops them in order."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import random
+from collections.abc import Callable, Mapping
+
+from grpc_health.v1 import health_pb2
+from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
+from holdfast._process.distribution import installed_version
+from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.consensus.election import Timing
+from holdfast_raft.node.driver import Driver
+from holdfast_raft.platform.asyncio_runner import AsyncioRunner
+from holdfast_raft.platform.clock import SystemClock
+from holdfast_raft.platform.disk import Disk
+from holdfast_raft.snapshots.files import SnapshotStore
+from holdfast_raft.transport.handshake_codec import Hello
+from holdfast_raft.transport.tcp import TcpTransport
+from holdfast_raft.wal.committed_index import CommittedIndexes
+from holdfast_raft.wal.wal import Wal
+
+from holdfast_node import heap_trim, node_messages
+from holdfast_node.cache.state import State
+from holdfast_node.config import Config, peer_address, split_address
+from holdfast_node.data_directory import (
+    DataDirectory,
+    DirectoryRefusedError,
+    OutdatedError,
+    SecondProcessError,
+)
+from holdfast_node.feature_levels import FIRST_INCARNATION, LEVEL_MAX
+from holdfast_node.limits import PEER_PORT_ABOVE
+from holdfast_node.monitoring import health
+from holdfast_node.monitoring.metrics import Metrics, Traffic
+from holdfast_node.network import grpc_port
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.http import HttpServer, Page
+from holdfast_node.network.listener import PortInUseError
+from holdfast_node.node import addresses as address_book
+from holdfast_node.node import initial_cluster, outdated_copy
+from holdfast_node.node.load_figures import LoadFigures
+from holdfast_node.node.node import NodeCore
+from holdfast_node.node_stats import NodeStats
+from holdfast_node.rpc import convert, reflection
+from holdfast_node.rpc.cache_service import CacheService
+from holdfast_node.rpc.forward import Forwarder
+from holdfast_node.rpc.interceptors import Guard
+from holdfast_node.rpc.placement.moved_nodes import AddressUpdates
+from holdfast_node.rpc.placement.service import PlacementService
+from holdfast_node.rpc.service_context import ServiceContext
+from holdfast_node.rpc.watch_service import WatchService
+from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.watcher import WatchBudget
+
+log = logging.getLogger(__name__)
+
+TRANSFER_S = 1.0
+"""At shutdown: how long to wait for transfers of leadership."""
+
+_STATUSES = (health_pb2.HealthCheckResponse.NOT_SERVING, health_pb2.HealthCheckResponse.SERVING)
+
+
+class NodeParts:
+    """The parts of one node. `stack` closes them in reverse order."""
+
+    def __init__(
+        self,
+        config: Config,
+        directory: DataDirectory,
+        stored: tuple[Disk, Wal, CommittedIndexes],
+        http: HttpServer,
+        tls: NodeCertificates | None,
+        fatal: Callable[[BaseException], None],
+        stack: contextlib.AsyncExitStack,
+        stopping: asyncio.Event,
+    ) -> None:
+        """Creates the parts. Sends no message yet.
+
+        fatal: called when the disk has failed. stopping: set when the node must end, see `displaced`.
+        """
+        self.config = config
+        self.displaced: DirectoryRefusedError | None = None
+        self._stopping = stopping
+        self._stack = stack
+        self._loop = asyncio.get_running_loop()
+        self._clock = SystemClock()
+        self._traffic = Traffic()
+        self._wal = stored[1]
+        self._directory = directory
+        self._http = http
+        self._tls = tls
+        self._forwarder = Forwarder(tls)
+        stack.push_async_callback(self._forwarder.close)
+        self._health_service = health.HealthService()
+        self._is_open = False  # whether the gRPC port is open
+        self._transport = self._make_transport(directory)
+        self._driver = self._make_driver(stored, fatal)
+        self._figures = LoadFigures(self._clock.monotonic)
+        self._budget = WatchBudget()
+        saved_metadata, moves = address_book.load_metadata(directory, config)
+        self._core = NodeCore(
+            self,
+            config.node,
+            directory.identity.incarnation,
+            self._driver,
+            self._clock,
+            initial_cluster.of_config(config, directory.active_level, self._clock.wall_ms() * 1000),
+            saved_metadata=saved_metadata,
+            figures=self._figures,
+            levels=directory,
+        )
+        self._follow_moves(moves)
+        self._node = NodeStats(config, installed_version(), self._driver, self._transport, self._core, tls)
+        self._metrics = Metrics(self._traffic, self._node)
+        self._served = ServiceContext(
+            cluster_id=config.cluster_id,
+            node=config.node,
+            routing=self._core.routing,
+            traffic=self._traffic,
+            now=self._clock.monotonic,
+            wall_ms=self._clock.wall_ms,
+            address_of=self._core.addresses.address,
+            is_connected=self._driver.is_connected,
+            feature_level=directory.active_level,
+            incarnation=directory.cluster_incarnation,
+        )
+        self._cache = CacheService(self._served, self._forwarder)
+
+    def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
+        """Applies changes of addresses since the last run, and subscribes to later ones."""
+        self._core.addresses.correct(moves)
+        self._core.addresses.serve_at(self.config.node, self.config.advertise)
+        self._core.addresses.peer_ports.update((n.id, n.peer_port) for n in self.config.nodes if n.peer_port)
+        self.peers_changed()
+        self._address_updates = AddressUpdates(
+            self.config,
+            self._directory.identity.incarnation,
+            self._core.addresses,
+            self._forwarder,
+            is_connected=self._driver.is_connected,
+            moved=self.peer_moved,
+            level=lambda: self._served.feature_level,
+        )
+
+    def _make_driver(
+        self, stored: tuple[Disk, Wal, CommittedIndexes], fatal: Callable[[BaseException], None]
+    ) -> Driver:
+        disk, wal, committed = stored
+        store = SnapshotStore(disk)
+        runner = AsyncioRunner(self._loop)
+        self._stack.callback(runner.close)
+        driver = Driver(
+            self.config.node,
+            clock=self._clock,
+            wal=wal,
+            store=store,
+            committed=committed,
+            transport=self._transport,
+            runner=runner,
+            rng=random.Random(os.urandom(16)),
+            fatal=fatal,
+            timing=Timing(
+                self.config.election_min_ms / 1000,
+                self.config.election_max_ms / 1000,
+                self.config.heartbeat_ms / 1000,
+            ),
+        )
+        driver.on_sync = self._traffic.wal_sync_seconds.add
+        driver.on_stall = self._traffic.loop_stall_seconds.add
+        self._stack.callback(driver.close)
+        return driver
+
+    def _make_transport(self, directory: DataDirectory) -> TcpTransport:
+        config = self.config
+        hello = Hello(
+            cluster_id=config.cluster_id,
+            node=config.node,
+            incarnation=directory.identity.incarnation,
+            http=config.advertised_http,
+            version=installed_version(),
+            pid=os.getpid(),
+            zone=config.zone,
+            boot=self._clock.wall_ms() << 20 | random.getrandbits(20),
+            address=config.advertise,
+            peer_address=peer_address(config.advertise, config.advertised_peer_port),
+            program_level=LEVEL_MAX,
+            tls=config.tls_mode,
+            insecure=bool(config.exposed()),
+        )
+        return TcpTransport(hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls)
+
+    # ---- tcp.PeerListener -------------------------------------------------------------
+
+    def peer_moved(self, node: int, address: str, peer_address: str = "") -> None:
+        """Handles a new address of a peer, reported by the peer itself or by a node connected to it."""
+        if self._core.addresses.move(node, address):
+            log.info("node.peer_moved node=%d address=%s", node, address)
+        self._core.addresses.set_peer_address(node, peer_address)
+        self.peers_changed()
+
+    def identity_taken(self, why: str) -> None:
+        """Ends this process, because another one keeps the node's identity."""
+        self.displaced = self.displaced or SecondProcessError(
+            why, self.config.advertise, self.config.data_dir
+        )
+        self._stopping.set()
+
+    def met_unknown_node(self, node: int, address: str) -> None:
+        """Ends this process if the cluster has given ids that it does not know: its data is outdated."""
+        outdated_copy.check(self._core.placement, node, lambda: self._end_outdated(node, address))
+
+    def _end_outdated(self, node: int, address: str) -> None:
+        self.displaced = self.displaced or OutdatedError(node, address, self.config.data_dir)
+        self._stopping.set()
+
+    def peers_changed(self) -> None:
+        self._transport.set_peers(self._core.addresses.peer_addresses())
+
+    async def open_replicas(self) -> None:
+        """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
+        directory, wal = self._directory, self._wal
+        if directory.has_replicas:
+            if directory.wal_id != wal.wal_id.hex():
+                raise DirectoryRefusedError(
+                    f"the WAL in {directory.path} does not belong to its node.json: files of two directories"
+                    " were mixed, or the WAL was lost. Restore the right files. If the WAL is lost, run"
+                    " `holdfast node reset`: it sets the directory aside, and the node can join as a new one"
+                )
+            for _ in self._core.opening():
+                await asyncio.sleep(0)  # keep answering probes
+            return
+        self._core.create_initial_replicas()
+        job = wal.begin_sync()
+        if job is not None:
+            job.run()
+            wal.end_sync(job)
+        directory.replicas_made(wal.wal_id.hex())
+
+    async def caught_up(self) -> None:
+        """Returns when the replicas have applied all entries that are known to be committed."""
+        await self._node.caught_up()
+
+    def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
+        space = core.namespaces.get(entry.namespace)
+        return Shard(
+            entry,
+            node=self.config.node,
+            policy=core.policy_of(entry.namespace),
+            clock=self._clock,
+            encode_event=convert.event_encoder(entry.units),
+            strict_ttl=space.strict_ttl if space is not None else False,
+            watch_budget=self._budget,
+            state=state,
+            sealing=core.local_replicas.sealing,
+            replicas_of=core.addresses.replicas_of,
+        )
+
+    def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
+        """Stores the metadata, and which configured addresses the cluster knows."""
+        incarnation = metadata.incarnation or FIRST_INCARNATION
+        self._served.set_cluster(metadata.level, incarnation)
+        try:
+            self._directory.record_cluster(metadata.level, incarnation)
+            self._directory.save_metadata(node_messages.encode(metadata))
+            self._directory.save_published_addresses(
+                {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
+            )
+        except OSError as problem:  # not needed: the next start asks the cluster
+            log.warning("node.news_not_kept: %s", problem)
+
+    # ---- ports ------------------------------------------------------------------------
+
+    async def meet_peers(self) -> None:
+        """Connects to the other nodes. Raises SecondProcessError if another process has this identity."""
+        holder = await self._transport.find_other_process()
+        if holder:
+            raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
+        await self._open_peer_port()
+        self._show_pages()
+        self._health = health.HealthReporter(self._health_service, self._node.health, _STATUSES)
+        background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
+        if self._tls is not None:
+            background.append(self._tls.follow_files(self._transport.renew_links))
+        for work in background:
+            self._stack.push_async_callback(_cancelled, self._loop.create_task(work))
+        self._transport.start()
+        self._core.start()
+        self._driver.wake_soon()
+
+    async def serve(self) -> None:
+        """Opens the gRPC port. This is the last step, so every client that connects is served."""
+        server = grpc_port.server(self.config, Guard(self._traffic))
+        server.add_generic_rpc_handlers(
+            (
+                self._cache.handler(),
+                WatchService(self._served).handler(),
+                PlacementService(self._served, self._node, self._core, self._forwarder).handler(),
+                *reflection.handlers(),
+            )
+        )
+        add_HealthServicer_to_server(self._health_service, server)
+        await self._stack.enter_async_context(grpc_port.serving(server, self.config, self._tls))
+        # Closed before the gRPC server, so that peers do not wait for the remaining calls.
+        self._stack.push_async_callback(self._transport.close)
+        self._is_open = True
+
+    async def _open_peer_port(self) -> None:
+        address = peer_address(self.config.address, self.config.peer_port)
+        self._stack.push_async_callback(self._transport.close)
+        try:
+            await self._transport.listen(*split_address("address", address))
+        except OSError as problem:
+            raise PortInUseError(
+                f"cannot listen on {address} for other nodes: {problem}. The default of `peer_port` is the"
+                f" gRPC port + {PEER_PORT_ABOVE}"
+            ) from None
+
+    def _show_pages(self) -> None:
+        self._http.replace(
+            {
+                "/metrics": lambda: Page(200, self._metrics.content_type, self._metrics.exposition()),
+                "/healthz": lambda: self._health_page(liveness=True),
+                "/readyz": lambda: self._health_page(liveness=False),
+            }
+        )
+
+    def _health_page(self, *, liveness: bool) -> Page:
+        if not (self._is_open or liveness):
+            return health.starting_pages()["/readyz"]()
+        found = health.assess(self._node.health())
+        return health.page(found, found.alive if liveness else found.ready)
+
+    # ---- shutdown -----------------------------------------------------------------
+
+    async def retire(self) -> None:
+        """Refuses new work, informs clients, transfers leaderships and stops the groups."""
+        self._served.closing = self._node.closing = True
+        await self._health.report()
+        self._cache.say_goodbye()
+        await self._node.give_up_leaderships(TRANSFER_S)
+        # Waiting calls fail now; their responses are sent while the gRPC server stops.
+        self._driver.close()
+
+
+async def _cancelled(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)

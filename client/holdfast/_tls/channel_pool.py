@@ -1,0 +1,109 @@
+"""gRPC channels by address, with or without TLS, for the SDK, the command line and the nodes.
+
+A channel keeps the certificates that it was made with, and repeats a failed DNS lookup only after minutes. So
+the pool replaces a channel when the certificate files have changed, or when it fails to reach a host name.
+Calls on the old channel continue for DRAIN_S.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import grpc
+
+from holdfast._tls import failures
+from holdfast._tls.credentials import Credentials
+
+DRAIN_S: Final = 30.0
+LOOKUP_S: Final = 1.0
+"""A channel that fails to reach a host name is replaced at this age."""
+
+# Proxy variables are meant for the web: a proxy would see the data, and most do not forward gRPC.
+NO_PROXY: Final = ("grpc.enable_http_proxy", 0)
+_OPTIONS: Final = (NO_PROXY, ("grpc.dns_min_time_between_resolutions_ms", 500))
+_IP_ADDRESS: Final = re.compile(r"([0-9.]+|\[.*\]):[0-9]+")
+# Failures of gRPC that happen before a handshake.
+_NOT_REACHED: Final = re.compile(
+    r"(?i)refused|timed? ?out|in time|deadline|unreachable|no route|resol|lookup"
+)
+
+
+class _Open(NamedTuple):
+    channel: Any  # the stubs of grpc.aio require serializers; without one, bytes are sent as they are
+    credentials: Credentials | None
+    since: float
+
+
+class ChannelPool:
+    """See the module docstring."""
+
+    def __init__(
+        self, options: Sequence[tuple[str, Any]], credentials: Callable[[], Credentials] | None = None
+    ) -> None:
+        """credentials: returns the present ones; None: plaintext."""
+        self._options = (*_OPTIONS, *options)
+        self._credentials = credentials
+        self._open: dict[str, _Open] = {}
+        self._draining: dict[asyncio.Task[None], Any] = {}
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {sorted(self._open)}>"
+
+    def channel(self, address: str, server_name: str | None = None) -> Any:
+        """The channel to an address. server_name: what its certificate must name, if not its host."""
+        credentials, known = self._credentials() if self._credentials else None, self._open.get(address)
+        if known is not None:
+            if known.credentials is credentials and not _is_stuck(address, known):
+                return known.channel
+            task = asyncio.ensure_future(known.channel.close(DRAIN_S))
+            self._draining[task] = known.channel
+            task.add_done_callback(self._draining.pop)
+        if credentials is None:
+            channel = grpc.aio.insecure_channel(address, self._options)
+        else:
+            ca, cert, key = credentials.pem
+            name = server_name or credentials.server_name
+            options = (*self._options, ("grpc.ssl_target_name_override", name)) if name else self._options
+            channel = grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(ca, key, cert), options)
+        self._open[address] = _Open(channel, credentials, time.monotonic())
+        return channel
+
+    async def diagnose(self, address: str, failure: str = "") -> str:
+        """Why TLS prevents a connection; '': it does not. failure: what gRPC has reported."""
+        known = self._open.get(address)
+        if _NOT_REACHED.search(failure.replace(address, "")) or known is None:
+            return ""
+        if known.channel.get_state() is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            return ""
+        return await failures.diagnose(address, known.credentials)
+
+    def addresses(self) -> set[str]:
+        """The addresses that have a channel."""
+        return set(self._open)
+
+    async def drop(self, address: str) -> None:
+        """Closes the channel to an address and cancels its calls. A later call opens a new one."""
+        known = self._open.pop(address, None)
+        if known is not None:
+            await known.channel.close()
+
+    async def close(self) -> None:
+        """Closes all channels and cancels their calls."""
+        channels = [*(known.channel for known in self._open.values()), *self._draining.values()]
+        self._open = {}
+        for task in self._draining:
+            task.cancel()
+        await asyncio.gather(*self._draining, return_exceptions=True)
+        await asyncio.gather(*(channel.close() for channel in channels))
+
+
+def _is_stuck(address: str, known: _Open) -> bool:
+    return (
+        not _IP_ADDRESS.fullmatch(address)
+        and time.monotonic() - known.since > LOOKUP_S
+        and known.channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+    )

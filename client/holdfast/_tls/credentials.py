@@ -1,0 +1,148 @@
+"""Reads certificate files, and reads them again after they were replaced.
+
+Invariant: `current` is always a set that was read together and passed all checks. Files are replaced one by
+one, so a new certificate may be beside the old key for a moment; the previous set stays until both fit.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from holdfast._tls.settings import Tls
+
+log = logging.getLogger("holdfast")
+
+FILE_BYTES_MAX: Final = 4 << 20  # the bundle of a system has about 200 KiB
+_CONTENTS: Final = {"ca": b"CERTIFICATE-----", "cert": b"CERTIFICATE-----", "key": b"PRIVATE KEY-----"}
+
+
+class CredentialsError(Exception):
+    """The files cannot be used. The message has cause and remedy; field: ca, cert or key."""
+
+    def __init__(self, field: str, message: str) -> None:
+        super().__init__(message)
+        self.field = field
+
+
+class Pem(NamedTuple):
+    """The content of the files. None: there is no such file."""
+
+    ca: bytes | None
+    cert: bytes | None
+    key: bytes | None
+
+    def __repr__(self) -> str:
+        return "<Pem>"  # tracebacks with variables must not show the key
+
+
+class Credentials(NamedTuple):
+    """One version of the files: as bytes for gRPC, and as a context of `ssl` to connect with."""
+
+    pem: Pem
+    client_context: ssl.SSLContext
+    server_name: str | None
+
+
+class CredentialFiles:
+    """See the module docstring.
+
+    Attributes:
+        problem: why the present files are not in use; empty if they are.
+    """
+
+    def __init__(
+        self, settings: Tls, check: Callable[[CredentialFiles, Credentials], None] | None = None
+    ) -> None:
+        """Reads the files. Raises CredentialsError, as `check` does for credentials that it rejects."""
+        if settings.key and not settings.cert:
+            raise CredentialsError("cert", "a key is given, but no certificate: give both")
+        ca = settings.ca or ssl.get_default_verify_paths().cafile
+        given = {"ca": ca, "cert": settings.cert, "key": settings.key or settings.cert}
+        self.paths = {field: _path(field, name) for field, name in given.items() if name}
+        self._server_name = settings.server_name
+        self._check = check
+        self.problem = ""
+        self.current = self._load(self._read())
+
+    def reload(self) -> Credentials:
+        """The credentials in the files now. If they cannot be used, the previous ones."""
+        try:
+            pem = self._read()
+            if pem != self.current.pem:
+                self.current = self._load(pem)
+        except CredentialsError as problem:
+            if str(problem) != self.problem:
+                log.warning("tls.reload_failed: %s. The previous certificates stay in use", problem)
+            self.problem = str(problem)
+        else:
+            self.problem = ""
+        return self.current
+
+    def context(self, *, server: bool) -> ssl.SSLContext:
+        """A new context from the present files. Raises CredentialsError."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        ca, cert, key = (self.paths.get(field) for field in Pem._fields)
+        try:
+            if ca is not None:
+                context.load_verify_locations(ca)
+            else:
+                context.load_default_certs()
+        except OSError:
+            raise CredentialsError("ca", f"{ca} is damaged: copy the CA certificates again") from None
+        try:
+            if cert is not None:
+                context.load_cert_chain(cert, key, password="")
+        except OSError as problem:
+            if getattr(problem, "reason", "") in {"KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:
+                raise CredentialsError(
+                    "key", f"{key} is not the key of {cert}: use the pair that was made together"
+                ) from None
+            raise CredentialsError(
+                "cert", f"{cert} or {key} cannot be used ({problem}): issue them again"
+            ) from None
+        return context
+
+    def _read(self) -> Pem:
+        return Pem(*(_content(f, self.paths[f]) if f in self.paths else None for f in Pem._fields))
+
+    def _load(self, pem: Pem) -> Credentials:
+        found = Credentials(pem, self.context(server=False), self._server_name)
+        found.client_context.set_alpn_protocols(["h2"])
+        if self._read() != pem:  # `ssl` reads the files itself
+            raise CredentialsError("cert", "the certificate files changed while they were read: try again")
+        if self._check is not None:
+            self._check(self, found)
+        return found
+
+
+def _path(field: str, name: str | os.PathLike[str]) -> Path:
+    """Absolute, because the program may change its directory. Links stay: they are replaced too."""
+    if "-----BEGIN" in str(name) or "\0" in str(name):
+        raise CredentialsError(field, "give the name of the file, not its content")
+    return Path(os.path.expanduser(name)).absolute()  # noqa: PTH111 - Path raises for an unknown user
+
+
+def _content(field: str, path: Path) -> bytes:
+    try:
+        if path.stat().st_size > FILE_BYTES_MAX or not path.is_file():
+            raise CredentialsError(field, f"{path} is not a regular file of at most {FILE_BYTES_MAX} bytes")
+        data = path.read_bytes()
+    except OSError as problem:
+        raise CredentialsError(field, f"cannot read {path}: {problem.strerror}") from None
+    if _CONTENTS[field] not in data:
+        what = "private key" if field == "key" else "certificate"
+        raise CredentialsError(
+            field, f"{path} has no {what} in PEM form (-----BEGIN ...): give the file with the {what}"
+        )
+    if field == "key" and (b"BEGIN ENCRYPTED" in data or b"4,ENCRYPTED" in data):
+        raise CredentialsError(
+            field, f"{path} has a password: remove it with `openssl pkey -in FILE -out NEW`"
+        )
+    return data.removeprefix(b"\xef\xbb\xbf")

@@ -1,0 +1,35 @@
+"""`holdfast.Tls`: which files a client uses for TLS. Reads none of them."""
+
+from __future__ import annotations
+
+import os
+from typing import Final, NamedTuple
+
+VARIABLES: Final = {
+    "ca": "HOLDFAST_TLS_CA",
+    "cert": "HOLDFAST_TLS_CERT",
+    "key": "HOLDFAST_TLS_KEY",
+    "server_name": "HOLDFAST_TLS_SERVER_NAME",
+}
+
+
+class Tls(NamedTuple):
+    """The TLS settings of a client. The files are PEM, and are read again for each new connection.
+
+    Attributes:
+        ca: file with the CAs that sign the nodes' certificates. None: those of the system.
+        cert: file with this client's certificate, followed by any intermediate ones. None: it has none.
+        key: file with the private key of `cert`. None: it is in `cert`.
+        server_name: the name that every node's certificate must have. None: the host of the node's address.
+    """
+
+    ca: str | os.PathLike[str] | None = None
+    cert: str | os.PathLike[str] | None = None
+    key: str | os.PathLike[str] | None = None
+    server_name: str | None = None
+
+
+def from_environment() -> Tls | None:
+    """What the variables say. None: none of them is set."""
+    found = Tls(*(os.environ.get(variable) or None for variable in VARIABLES.values()))
+    return found if any(found) else None

@@ -1,0 +1,97 @@
+"""TLS between nodes: what the transport needs to know, and the encryption of one stream.
+
+A stream drives `ssl` itself, instead of the event loop. So one port can take TLS and plaintext, the limits of
+the acceptor cover the TLS handshake, queued bytes are counted exactly, and a rejected peer receives the alert
+that names the cause.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Protocol
+
+from holdfast_raft.transport.handshake_codec import Hello
+
+HANDSHAKE_BYTE: Final = b"\x16"
+"""The first byte that a TLS client sends."""
+RECORD_BYTES: Final = 16 << 10
+
+Certificate = Mapping[str, Any]
+"""As `ssl.SSLSocket.getpeercert` returns it."""
+
+
+class PeerTls(Protocol):
+    """The certificates of this node, and its rules for those of others."""
+
+    @property
+    def accepts_plaintext(self) -> bool: ...
+    def accepting_context(self) -> ssl.SSLContext:
+        """The present context for a peer that dials. It requires a certificate."""
+        ...
+
+    def dialling_context(self) -> ssl.SSLContext | None:
+        """The present context to dial with. None: dial in plaintext."""
+        ...
+
+    def objection(self, certificate: Certificate, hello: Hello) -> str:
+        """Why a verified certificate is not that of the node in the hello. Empty: it is."""
+        ...
+
+    def explain(self, problem: ssl.SSLError) -> str:
+        """Cause and remedy of a failure."""
+        ...
+
+
+class TlsSession:
+    """Encrypts and decrypts one connection. Data that is written during the handshake waits for its end."""
+
+    def __init__(
+        self, context: ssl.SSLContext, send: Callable[[bytes], None], host: str | None = None
+    ) -> None:
+        """host: what the certificate of the dialled node must name. None: this side accepts."""
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, host is None, host)
+        self._send = send
+        self._waiting: list[bytes] = []
+        self._is_open = False
+        self.certificate: Certificate | None = None
+        """Of the other side, once the handshake has verified it."""
+
+    def write(self, data: bytes) -> None:
+        """Encrypts and sends."""
+        if self._is_open:
+            self._ssl.write(data)
+            self._send(self._outgoing.read())
+        else:
+            self._waiting.append(data)
+
+    def receive(self, data: bytes, plain: bytearray) -> None:
+        """Adds what the bytes decrypt to to `plain`, and continues the handshake. Raises ssl.SSLError."""
+        self._incoming.write(data)
+        try:
+            if not self._is_open:
+                self._shake_hands()
+            self._decrypt(plain)
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError:
+            self._is_open = False
+            raise
+        finally:
+            if self._outgoing.pending:  # the handshake, or an alert
+                self._send(self._outgoing.read())
+
+    def _decrypt(self, plain: bytearray) -> None:
+        while self._incoming.pending:
+            part = self._ssl.read(RECORD_BYTES)
+            if not part:
+                raise ssl.SSLError("the peer has ended the TLS session")
+            plain += part
+
+    def _shake_hands(self) -> None:
+        self._ssl.do_handshake()
+        self.certificate = self._ssl.getpeercert() or {}
+        self._is_open = True
+        while self._waiting:
+            self.write(self._waiting.pop(0))

@@ -1,0 +1,126 @@
+"""Which certificates a node uses itself, and which it accepts from other nodes. Real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from holdfast._tls.credentials import CredentialFiles
+from holdfast._tls.failures import explain
+from holdfast_node.config import ConfigError
+from holdfast_node.network import certificates
+from holdfast_node.network.certificates import NodeCertificates
+
+from tests.certificates import Certificates
+from tests.one_node import config_of
+from tests.unit.holdfast_raft.peers import Node, running, say, until
+
+HERE = ("127.0.0.1",)
+
+
+@pytest.fixture
+def ca(tmp_path):
+    return Certificates(tmp_path / "ours")
+
+
+def loaded(ca, table):
+    return NodeCertificates(config_of(ca.authority.folder, tls=table))
+
+
+@pytest.mark.parametrize(
+    ("wrong", "cause"),
+    [
+        ({"shift_days": -200}, "has expired: renew it, or correct this machine's clock"),
+        ({"shift_days": 2}, "is not valid yet"),
+        ({"host": "other"}, "is not valid for '127.0.0.1'"),
+        ({"name": "holdfast-node-2"}, "this node needs holdfast-node or holdfast-node-1"),
+    ],
+)
+def test_a_node_refuses_to_start_with_a_certificate_that_others_would_refuse(ca, wrong, cause):
+    """The message names the cause."""
+    with pytest.raises(ConfigError, match=cause):
+        loaded(ca, ca.node(**wrong))
+
+
+def test_wrong_files_never_replace_those_that_work(ca, monkeypatch):
+    """Health says so until they are corrected, and warns before a certificate expires."""
+    monkeypatch.setattr(certificates, "RELOAD_S", 0.01)
+    own, changes = loaded(ca, ca.node()), []
+    first = own.credentials()
+
+    async def main():
+        following = asyncio.create_task(own.follow_files(lambda: changes.append(1)))
+        ca.node(shift_days=-200)
+        await until(lambda: "has expired" in "".join(own.warnings()))
+        assert (own.credentials(), changes) == (first, [])
+        ca.node(shift_days=-95)
+        await until(lambda: changes)
+        following.cancel()
+
+    asyncio.run(main())
+    assert [text.partition(" at ")[0] for text in own.warnings()] == ["the certificate expires"]
+
+
+def unchecked(tls):
+    """The TLS of a node that does not check its own certificate."""
+    context = CredentialFiles(tls).current.client_context
+    return SimpleNamespace(dialling_context=lambda: context, explain=explain, objection=lambda *_: "")
+
+
+def node(number, tls):
+    return Node(number, limits={"tls": tls}, address=f"127.0.0.1:{number}")
+
+
+@pytest.mark.parametrize(
+    ("make", "cause"),
+    [
+        (lambda ca, other: None, "the accepting node requires TLS"),
+        (lambda ca, other: ca.client(), "has the names ['tester']"),
+        (lambda ca, other: ca.client("holdfast-node-3", 0, HERE), "needs holdfast-node or holdfast-node-1"),
+        (lambda ca, other: ca.client("holdfast-node-1", 0, ("far",)), "is not valid for '127.0.0.1'"),
+        (lambda ca, other: ca.client("holdfast-node-1", -200, HERE), "has expired"),
+        (lambda ca, other: ca.client("holdfast-node-1", 2, HERE), "not valid yet"),
+        (
+            lambda ca, other: other.client("holdfast-node-1", 0, HERE)._replace(ca=ca.authority.bundle),
+            "CA file",
+        ),
+        (lambda ca, other: ca.client()._replace(cert=None, key=None), "certificate"),
+    ],
+)
+def test_only_the_certificate_of_that_node_opens_a_link(ca, tmp_path, caplog, make, cause):
+    """Both sides log the cause, and nothing about the sender is stored."""
+    tls, admitted = make(ca, Certificates(tmp_path / "other")), []
+
+    def sides():
+        return {"node 2 at" in line for line in caplog.messages if cause in line}
+
+    async def main():
+        one, two = node(1, tls and unchecked(tls)), node(2, loaded(ca, ca.node()))
+        two.members.admit = lambda *peer: admitted.append(peer)
+        async with running(two, peers=(one,)):
+            one.start(two)
+            await until(lambda: len(sides()) == 2)
+            await one.stop()
+        assert (two.seen.events, two.addresses, admitted) == ([], [], [])
+
+    asyncio.run(main())
+
+
+def test_a_link_carries_large_messages_and_is_renewed(ca):
+    """With names of another CA's kind."""
+
+    async def main():
+        tls = loaded(ca, ca.node("a.cache.example.com") | {"node_names": "*.cache.example.com"})
+        one, two = node(1, tls), node(2, tls)
+        async with running(one, two):
+            await one.seen.until_told("connected")
+            for i, size in enumerate((0, 5 << 20, 16_380, 1)):
+                one.transport.send(2, say(i, size), bulk=True)
+                one.transport.flush()
+            await two.seen.until_told("received", 4)
+            assert two.seen.numbers() == [0, 1, 2, 3]
+            two.transport.renew_links()
+            await one.seen.until_told("connected", 2)
+
+    asyncio.run(main())
