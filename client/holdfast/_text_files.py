@@ -44,10 +44,10 @@ _NO_TEXT = (
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook (.xls): save the sheet as CSV UTF-8"),
     (b"%PDF", "a PDF document"),
     (b"SQLite format 3\0", "an SQLite database: export the table as CSV"),
-    (b"PAR1", "a Parquet file: convert it to CSV or JSON Lines"),
+    (b"PAR1\x15", "a Parquet file: convert it to CSV or JSON Lines"),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd: unpack it first, or use gzip"),
     (b"\xfd7zXZ\0", "compressed with xz: unpack it first, or use gzip"),
-    (b"BZh", "compressed with bzip2: unpack it first, or use gzip"),
+    *((b"BZh%d1AY" % level, "compressed with bzip2: unpack it first, or use gzip") for level in range(1, 10)),
 )
 _MAGIC_BYTES_MIN = 4  # of the mark of UTF-32, and of what arrives at once from the slowest pipe
 _HEAD_BYTES = 64
@@ -161,16 +161,12 @@ class TextLines:
         with self._explaining():
             self._open()
             block = self._content.head(_BLOCK_BYTES, pause_s)
-            while b"\n" not in block and len(block) < self._characters_max and not self._content.has_ended:
+            while not _has_line(block) and len(block) < self._characters_max and not self._content.has_ended:
                 block = self._content.head(2 * len(block), pause_s)
             is_all = self._content.has_ended
-            text = io.TextIOWrapper(io.BytesIO(block), self.encoding, self._errors, newline="")
-            found: list[str] = []
-            try:
-                found.extend(text)
-            except UnicodeDecodeError:  # the block ends inside a character
-                if is_all:
-                    raise
+            # The block may end inside a character.
+            text = codecs.getincrementaldecoder(self.encoding)(self._errors).decode(block, final=is_all)
+        found = re.findall(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n", text)
         if not is_all and len(found) > 1 and not found[-1].endswith(("\n", "\r")):
             found.pop()
         return found
@@ -228,6 +224,10 @@ class TextLines:
         return f"line {self.line + 1}"
 
 
+def _has_line(data: bytes) -> bool:
+    return b"\n" in data or b"\r" in data
+
+
 def _encoding_of(head: bytes, chosen: str) -> str:
     """The encoding of a file that starts with these bytes. Raises TextFileError if it is not text."""
     head = head[:_HEAD_BYTES]
@@ -239,6 +239,12 @@ def _encoding_of(head: bytes, chosen: str) -> str:
     marked = next((name for mark, name in _MARKS if head.startswith(mark)), None)
     if marked is not None:
         return marked
+    if chosen in ("utf-16", "utf-32"):
+        raise TextFileError(f"the file has no byte-order mark: say {chosen}-le or {chosen}-be")
+    try:
+        "a".encode(chosen or "utf-8")
+    except LookupError:
+        raise TextFileError(f"{chosen} is not an encoding of text, such as cp1252") from None
     if not chosen and 4 * sum(byte in _CONTROLS for byte in head) >= max(len(head), 1):
         raise TextFileError(
             f"line 1: the bytes {head[:8].hex(' ')} are not text: the file is binary, or UTF-16 without a"
@@ -265,7 +271,7 @@ class _Arriving(io.RawIOBase):
         pause_s: also return if the first line is complete and no more arrives for so long.
         """
         while len(self._head) < size and not self.has_ended:
-            if pause_s is not None and b"\n" in self._head and not self.has_more(pause_s):
+            if pause_s is not None and _has_line(self._head) and not self.has_more(pause_s):
                 break
             self._head += self._next(_BLOCK_BYTES)
         return self._head

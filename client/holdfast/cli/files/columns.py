@@ -27,7 +27,7 @@ _NAMES: Final[dict[str, Field]] = {
     "value": "value", "values": "value", "val": "value",
     "valueb64": "value_b64", "valuebase64": "value_b64",
     "ttl": "ttl", "timetolive": "ttl", "ttls": "ttl", "ttlsec": "ttl", "ttlseconds": "ttl",
-    "ttlinseconds": "ttl", "expiresin": "ttl",
+    "ttlsecs": "ttl", "ttlinseconds": "ttl", "expiresin": "ttl",
     "ttlms": "ttl_ms", "ttlmillis": "ttl_ms", "ttlmilliseconds": "ttl_ms", "ttlinms": "ttl_ms",
     "pttl": "ttl_ms",
 }  # fmt: skip
@@ -40,6 +40,23 @@ _POINTS_IN_TIME: Final = {
     "expires", "expiresat", "expireat", "expiry", "expirydate", "expiration", "expirationdate", "validuntil",
     "validto", "expiretime", "expirytime",
 }  # fmt: skip
+_OF_EXPIRY: Final = re.compile(r"\b(ttl|expir\w*|life ?time|time to live|max age)\b")
+# The last words of column names that are too vague to load by, but tell a header from a row.
+_KEY_WORDS: Final = {"key", "schlüssel", "clé", "clave", "chiave", "chave", "sleutel", "ключ", "键", "キー"}
+_VALUE_WORDS: Final = {"value", "val", "wert", "valeur", "valor", "valore", "waarde", "значение", "值", "値"}
+_VAGUE_KEY_WORDS: Final = _KEY_WORDS | _KEY_IF_ALONE | {"k", "id", "device", "field", "item"}
+_VAGUE_VALUE_WORDS: Final = {
+    "v",
+    "data",
+    "content",
+    "payload",
+    "json",
+    "state",
+    "status",
+    "setting",
+    "config",
+}
+_NUMBERED: Final = re.compile(r"(column|col|field|spalte)\d\Z")
 # Consul exports values in base64, under the name `value`.
 _CONSUL: Final = {"key", "value", "flags"}
 
@@ -75,6 +92,25 @@ def are_names(cells: Sequence[str]) -> bool:
     """Whether a row of a table has the names of the columns, not data."""
     found = _fields([plain(cell) for cell in cells])
     return bool({"key", "key_b64"} & set(found)) and bool({"value", "value_b64"} & set(found))
+
+
+def may_be_names(cells: Sequence[str]) -> bool:
+    """Whether a row has words that people call such columns by, such as `device_id,setting_value`."""
+    names = [_words(cell.partition("(")[0]) for cell in cells[:2]]
+    if len(names) < 2 or not all(names) or re.search("[/:.]", cells[0]):
+        return False
+    first, second = (name.split()[-1] for name in names)
+    return (
+        names[0] in _KEY_WORDS | _VALUE_WORDS
+        or second in _VALUE_WORDS
+        or (first in _VAGUE_KEY_WORDS and second in _VAGUE_VALUE_WORDS)
+        or all(_NUMBERED.match(plain(name)) for name in names)
+    )
+
+
+def _words(name: str) -> str:
+    """`cacheTtl` and `CACHE_TTL` are `cache ttl`."""
+    return re.sub(r"[\W_]+|(?<=[a-z])(?=[A-Z])", " ", name).strip().casefold()
 
 
 def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place]:
@@ -129,6 +165,11 @@ def _refuse_similar(name: str, fields: Sequence[Field | None]) -> None:
             "give a time to live from now on, in a column ttl, or remove the column",
         )
     there = {field[:3] for field in fields if field}
+    if "ttl" not in there and _OF_EXPIRY.search(_words(name)):
+        raise RowError(
+            f"{name}: unknown column, which may be a time to live",
+            "call it ttl, with seconds or a unit in each row, such as 5min. Otherwise rename or remove it",
+        )
     for near in difflib.get_close_matches(short, _NAMES, 3, 0.66):
         if abs(len(near) - len(short)) < 2 and _NAMES[near][:3] not in there:
             raise RowError(

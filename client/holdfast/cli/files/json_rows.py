@@ -39,6 +39,8 @@ _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
 # A text that ends inside a value fails at its end, or at most one literal before it.
 _LITERAL: Final = len("false")
 _OBJECT_ON_LINE: Final = re.compile(r"\n[\s,\[]*\{")
+_OPENS_ALONE: Final = re.compile(r"\{[ \t]*\r?\n")
+_STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
 Found = tuple[int, Any] | BadRow
 
 
@@ -46,7 +48,7 @@ def by_line(lines: Iterable[str]) -> Iterator[Found]:
     """Yields the value in each line, with the line's number."""
     for line, text in enumerate(lines, 1):
         try:
-            yield line, _DECODER.decode(text)
+            yield line, _DECODER.decode(text.removeprefix("\ufeff"))
         except ValueError as problem:
             if text.strip(BLANKS):
                 yield _not_json(line, problem, text)
@@ -57,7 +59,7 @@ def by_line(lines: Iterable[str]) -> Iterator[Found]:
 def across_lines(pieces: Iterable[str], *, is_all: bool = True) -> Iterator[Found]:
     """Yields the values of arrays, or written one after another, with the lines where they begin.
 
-    After a mistake, reading continues at the next line that begins with {.
+    After a mistake, reading continues at the next line that begins with { and is not indented inside the row.
 
     Args:
         pieces: the text, cut anywhere.
@@ -66,6 +68,7 @@ def across_lines(pieces: Iterable[str], *, is_all: bool = True) -> Iterator[Foun
     reader = _ValueReader()
     for piece in pieces:
         yield from reader.feed(piece)
+    yield from reader.values()
     if is_all:
         yield from reader.end()
 
@@ -78,13 +81,34 @@ class _ValueReader:
         self._at = 0
         self._line = 1
         self._depth = 0  # of arrays around the rows
+        self._column = 0
+        self._waiting: list[str] = []  # pieces that are not in the text yet
+        self._patience = 0  # characters that may wait while an object is open
+        self._open = 0  # objects, at the end of what waits
+        self._resume: re.Pattern[str] | None = None  # finds the end of a broken row
 
     def feed(self, piece: str) -> Iterator[Found]:
-        """Adds text, and yields the values that are complete."""
-        self._text = self._text[self._at :] + piece
+        """Adds text, and yields the values that are complete.
+
+        A row of many lines is parsed again when its braces are closed or its length has doubled, so the
+        time is linear. Braces are counted in whole lines only, which begin outside a string.
+        """
+        self._waiting.append(piece)
+        self._patience -= len(piece)
+        if self._patience > 0 and piece.endswith(("\n", "\r")):
+            self._open += _opened(piece)
+            if self._open > 0:
+                return
+        yield from self.values()
+        rest = self._text[self._at :]
+        self._open = _opened(rest)
+        self._patience = max(len(rest), 256) if rest.endswith(("\n", "\r")) else 0
+
+    def values(self) -> Iterator[Found]:
+        """Yields the values that are complete."""
+        self._text = self._text[self._at :] + "".join(self._waiting)
         self._at = 0
-        if "}" not in piece and len(self._text) <= LINE_CHARACTERS_MAX:
-            return
+        self._waiting.clear()
         while self._skip_between():
             line = self._line
             try:
@@ -97,7 +121,7 @@ class _ValueReader:
                     return
                 line += self._text.count("\n", self._at, problem.pos)
                 yield _not_json(line, problem, self._text)
-                end = _next_object(self._text, problem.pos)
+                end = self._leave_row(problem.pos)
             else:
                 yield line, value
             self._advance(end)
@@ -109,8 +133,20 @@ class _ValueReader:
         elif self._depth > 0:
             yield bad_row(self._line, RowError("the array has no end: the file is cut off"))
 
+    def _leave_row(self, mistake: int) -> int:
+        """Where to read on. In indented JSON, objects that stand further right are parts of this row."""
+        if not _OPENS_ALONE.match(self._text, self._at):
+            return _next_object(self._text, mistake)
+        self._resume = re.compile(rf"^[ \t]{{0,{self._column}}}(?:\}}|(?=\{{))", re.MULTILINE)
+        return self._at + 1
+
     def _skip_between(self) -> bool:
         """Skips what stands between rows. Returns whether text is left."""
+        if self._resume is not None:
+            after = self._resume.search(self._text, self._at)
+            self._advance(after.end() if after else len(self._text))
+            if after:
+                self._resume = None
         found = _BETWEEN.match(self._text, self._at)
         assert found is not None
         self._depth += found[0].count("[") - found[0].count("]")
@@ -119,7 +155,17 @@ class _ValueReader:
 
     def _advance(self, end: int) -> None:
         self._line += self._text.count("\n", self._at, end)
+        newline = self._text.rfind("\n", self._at, end)
+        self._column = end - newline - 1 if newline >= 0 else self._column + end - self._at
         self._at = end
+
+
+def _opened(text: str) -> int:
+    """How many more objects begin than end in this text."""
+    if "{" not in text and "}" not in text:
+        return 0
+    bare = _STRING.sub("", text)
+    return bare.count("{") - bare.count("}")
 
 
 def _may_continue(problem: json.JSONDecodeError) -> bool:

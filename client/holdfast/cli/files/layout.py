@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from holdfast.cli.files.columns import Columns, are_names, find_columns
+from holdfast.cli.files.columns import Columns, are_names, find_columns, may_be_names, plain
 from holdfast.cli.files.problems import FileError, RowError
 from holdfast.cli.files.rows import BLANKS, BadRow, ttl_of
 from holdfast.cli.files.tables import SEPARATOR_NAMES, Dialect, Table, cells, is_rule
@@ -20,9 +20,10 @@ from holdfast.cli.files.tables import SEPARATOR_NAMES, Dialect, Table, cells, is
 _SHARE_MIN: Final = 0.8
 _ROWS_ABOVE_HEADER_MAX: Final = 20
 _COLUMNS_WITHOUT_HEADER: Final = ("key", "value", "ttl")
-_JSON_START: Final = re.compile(r"""\{\s*(["']|\}?\s*\Z)|\[\s*([\[{"\]]|\Z)""")
+_JSON_START: Final = re.compile(r"""\{\s*(["']|(?:key|value)\s*:[\s"']|\}?\s*\Z)|\[\s*([\[{"\]]|\Z)""")
 _SEPARATOR_HINT: Final = re.compile(r"""["\ufeff]*sep=(.)["\s]*\Z""", re.IGNORECASE)
 _WORDS: Final = re.compile(r"[^\W\d_]+([ _-][^\W\d_]+)*\Z")
+_SINGLE_QUOTED: Final = re.compile(r"\s*[(\[]*'.*'\s*\Z")
 
 Numbered = tuple[int, list[str]]
 
@@ -101,13 +102,34 @@ def _header(rows: Sequence[Numbered]) -> int | None:
 
 def _below_header(reading: _Reading, at: int, names: Sequence[str] | None) -> Table:
     line, row = reading.rows[at]
+    _refuse_single_quotes(reading.rows[at:])
     for above, titles in reading.rows[:at]:
-        if sum(map(bool, titles)) > 1 and not titles[0].startswith("#"):
+        if sum(map(bool, titles)) > 1 and not _is_title(titles, row):
             raise FileError(
                 f"line {line} has the column names, but line {above} above it looks like a row: remove it,"
                 f" or say --no-header if line {line} is a row too"
             )
-    return Table(reading.dialect, _columns(line, names or row), len(row), line + 1)
+    header = frozenset(() if names else map(plain, row))
+    return Table(reading.dialect, _columns(line, names or row), len(row), line + 1, header)
+
+
+def _is_title(row: Sequence[str], below: Sequence[str]) -> bool:
+    """Whether several cells are a comment, a label with its text, or a phrase that contains the separator."""
+    return row[0].startswith("#") or row[0].endswith(":") or (_is_phrase(row) and not _is_phrase(below))
+
+
+def _is_phrase(row: Sequence[str]) -> bool:
+    later = [cell for cell in row[1:] if cell]
+    return " " in row[0].strip() and bool(later) and all(cell.startswith(" ") for cell in later)
+
+
+def _refuse_single_quotes(rows: Sequence[Numbered]) -> None:
+    if all(_SINGLE_QUOTED.match(row[0]) for _, row in rows):
+        line, row = rows[0]
+        raise FileError(
+            f"line {line}: the single quotes of {row[0][:60]} may enclose the text or belong to it: write"
+            " double quotes or none. If they belong to it, say --no-header and remove any column names"
+        )
 
 
 def _without_known_header(reading: _Reading, header: bool | None, names: Sequence[str] | None) -> Table:
@@ -118,6 +140,7 @@ def _without_known_header(reading: _Reading, header: bool | None, names: Sequenc
             " column is which, such as --columns key,value,ttl"
         )
     if header is None:
+        _refuse_single_quotes(reading.rows)
         _refuse_unknown_header(reading.rows)
     if names is None:
         names = _COLUMNS_WITHOUT_HEADER
@@ -173,7 +196,7 @@ def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
     if not others:
         return
     remedy = "say --no-header if it is a row; otherwise remove it, or call the columns key, value and ttl"
-    if (
+    if (_is_phrase(first) and not any(" " in row[0] for row in others)) or (
         not any(first[1:])
         and re.search(r"\s", first[0].strip(BLANKS))
         and any(any(row[1:]) for row in others)
@@ -182,13 +205,22 @@ def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
             f"line {line}: {first[0]!r} looks like a title, and no column names follow it: {remedy}"
         )
     names = [cell.strip(BLANKS) for cell in first if cell]
+    if (may_be_names(first) and not all(map(may_be_names, others))) or _stands_out(first, others):
+        raise FileError(
+            f"line {line}: {_shown(names)} may be column names or a row: {remedy}, or say --header with"
+            " --columns key,value"
+        )
+
+
+def _stands_out(first: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
+    """Whether the first row has only words, where the others have keys of several parts, or numbers."""
+    names = [cell.strip(BLANKS) for cell in first if cell]
     if not names or not all(map(_WORDS.match, names)):
-        return
+        return False
     marks = [set(re.findall(r"[\W\d_]", row[0])) for row in others]
     differs = bool(set.intersection(*marks) - set(first[0]))
     numeric = len(others) > 2 and all(len(row) > 1 and re.match(r"-?\d", row[1]) for row in others)
-    if differs or (numeric and len(names) > 1):
-        raise FileError(f"line {line}: {_shown(names)} may be column names or a row: {remedy}")
+    return differs or (numeric and len(names) > 1)
 
 
 def _check_third_column(reading: _Reading) -> None:

@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from holdfast._text_files import undecoded
-from holdfast.cli.files.columns import Columns
+from holdfast._text_files import TextFileError, undecoded
+from holdfast.cli.files.columns import Columns, are_names, find_columns, plain
 from holdfast.cli.files.problems import RowError
 from holdfast.cli.files.rows import (
     BLANKS,
@@ -39,7 +39,9 @@ _RULE: Final = re.compile(r"([-+:=]{3,})?\Z")
 
 _TOTALS: Final = {b"total", b"totals", b"grand total", b"subtotal", b"sum", b"summe", b"gesamt"}
 _SPREADSHEET_ERRORS: Final = {"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!"}
-_REMARKABLE: Final = BLANKS + "#"
+_REMARKABLE: Final = BLANKS + "#=\\"
+_ROUNDED: Final = re.compile(r"\d[.,]\d+E\+\d\d\Z")
+_VALUE_NAME: Final = re.compile(r"\W*val(ues?)?([\W_]*b(ase)?64)?\W*\Z", re.IGNORECASE)
 _THOUSANDS: Final = re.compile(r"\s*[0-9]{1,3}(\.[0-9]{3})+\s*\Z")
 
 
@@ -57,12 +59,16 @@ class Dialect(NamedTuple):
 
 
 class Table(NamedTuple):
-    """How to read a table. first_line: of the rows, from 1; what is above them is skipped."""
+    """How to read a table. first_line: of the rows, from 1; what is above them is skipped.
+
+    header: the plain names of the columns, if the file gave them.
+    """
 
     dialect: Dialect
     columns: Columns[int]
     width: int
     first_line: int
+    header: frozenset[str] = frozenset()
 
 
 def cells(lines: Iterable[str], dialect: Dialect) -> Iterator[tuple[int, list[str]] | BadRow]:
@@ -130,19 +136,26 @@ def _first_swallowed(row: list[str], taken: list[str], separator: str) -> int:
     """Which of the lines in a row of several lines looks like a row itself. 0: none does.
 
     Such a line begins with a key of several parts, as this row does. Or all lines between the quotes begin
-    with one word and a separator.
+    with one word and a separator. Or each line has all the cells of a row. A space after the separator is a
+    sign of prose, unless this row has one too.
     """
     sign = re.escape(separator)
     key = next((cell for cell in row if cell), "")
-    joint = re.match(r"\w+([^\w\s])", key)
+    joint = re.match(r"/?\w+([^\w\s])", key)
     if joint:
-        alike = re.compile(rf'"?\w+{re.escape(joint[1])}[^\s{sign}]*{sign}')
+        alike = re.compile(rf'"?/?\w+{re.escape(joint[1])}[^\s{sign}]*{sign}')
         for at, line in enumerate(taken[1:], 1):
             if alike.match(line):
                 return at
-    word = re.compile(rf'"?\w[^\s{sign}]*{sign}')
-    between = taken[1:-1]
-    return 1 if between and all(map(word.match, between)) else 0
+    no_prose = "" if taken[0].partition(separator)[2].startswith(" ") else "(?! )"
+    word = re.compile(rf'"?\w[^\s{sign}]*{sign}{no_prose}')
+    cell = re.compile(rf'[^\s"{sign}][^{sign}]*{sign}{no_prose}')
+    filled = [line for line in taken if line.strip(BLANKS + separator)]
+    between = filled[1:-1]
+    are_whole = all(line.count(separator) == len(row) - 1 for line in filled)
+    if (between and all(map(word.match, between))) or (are_whole and all(map(cell.match, filled[1:]))):
+        return taken.index(filled[1], 1) if len(filled) > 1 else 0
+    return 0
 
 
 def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[Row | BadRow]:
@@ -154,7 +167,12 @@ def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[R
                 yield found
             continue
         line, row = found
-        if line < table.first_line or not any(row) or (dialect.is_aligned and is_rule(row)):
+        if line < table.first_line or not any(row):
+            continue
+        if (dialect.is_aligned or line == table.first_line) and is_rule(row):
+            continue
+        if table.header and _is_header(row, table):
+            table = _next_table(line, row, table, remark)
             continue
         try:
             if not dialect.has_quotes:
@@ -163,6 +181,25 @@ def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[R
         except RowError as problem:
             if any(cell.strip(BLANKS) for cell in row):
                 yield bad_row(line, problem)
+
+
+def _is_header(row: list[str], table: Table) -> bool:
+    """Whether the header of another file follows, which was joined to the first."""
+    if not any(map(_VALUE_NAME.match, row)):  # spares most rows the rest
+        return False
+    return are_names([cell for cell in row if plain(cell) in table.header])
+
+
+def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Table:
+    """Raises TextFileError, because no row below a header that is not understood can be read."""
+    try:
+        columns = find_columns(names, range(len(names)))
+    except RowError as problem:
+        raise TextFileError(f"line {line}: {problem}") from None
+    remark(line, "column names again", "column names again: the rows below are read by them")
+    for name in columns.unknown:
+        remark(line, f"the column {name} is not used", f"the column {name!r} is not used")
+    return table._replace(columns=columns, width=len(names))
 
 
 def is_rule(row: list[str]) -> bool:
@@ -222,6 +259,10 @@ def _key(line: int, row: list[str], columns: Columns[int], remark: Remark) -> by
     if columns.key is not None:
         cell = row[columns.key]
         name = cell.strip(BLANKS)
+        if name.startswith("# "):
+            raise RowError("not a row, but a comment or a mark", repr(name)[:80])
+        if "E+" in name or name.startswith("="):
+            _remark_export(line, name, remark)
         if name != cell:
             remark(
                 line, "blanks around the key were removed", f"{cell!r}: blanks around the key were removed"
@@ -236,7 +277,7 @@ def _value(line: int, row: list[str], columns: Columns[int], remark: Remark) -> 
     value = b""
     if columns.value is not None:
         cell = row[columns.value]
-        if cell and (cell[0] in _REMARKABLE or cell[-1] in BLANKS):
+        if cell and (cell[0] in _REMARKABLE or cell[-1] in BLANKS or "E+" in cell):
             _remark_value(line, cell, remark)
         value = bytes_of(cell, "value", columns.base64_text)
     if columns.value_b64 is not None and (coded := row[columns.value_b64]):
@@ -251,6 +292,21 @@ def _remark_value(line: int, value: str, remark: Remark) -> None:
         )
     elif value in _SPREADSHEET_ERRORS:
         remark(line, "the value is an error of the spreadsheet", f"{value} is an error of the spreadsheet")
+    else:
+        _remark_export(line, value, remark)
+
+
+def _remark_export(line: int, cell: str, remark: Remark) -> None:
+    """Reports what a spreadsheet or a database may have written in place of the cell's text."""
+    if _ROUNDED.match(cell):
+        likely = "a long number that a spreadsheet has rounded"
+    elif cell.startswith('="'):
+        likely = "a formula"
+    elif cell == r"\N":
+        likely = "a database's NULL"
+    else:
+        return
+    remark(line, f"a cell looks like {likely}", f"{cell:.80} looks like {likely}; it is stored as it stands")
 
 
 def _ttl_of(cell: str) -> int | None:

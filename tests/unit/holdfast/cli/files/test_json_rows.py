@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import json
+from unittest.mock import Mock
+
 import pytest
+from holdfast.cli.files import json_rows
 from holdfast.cli.files.rows import Row
 
 from tests.unit.holdfast.cli.files.reading import Read
@@ -90,3 +94,29 @@ def test_a_long_line_of_many_rows_is_read_in_pieces():
     rows = ",".join(f'{{"key":"lamp/{n}","value":"{"x" * 100}"}}' for n in range(5000))
 
     assert len(Read(f"[{rows}]").rows) == 5000
+
+
+def test_a_value_of_many_lines_is_not_parsed_again_for_each(monkeypatch):
+    """That would take hours for 1 MiB. Yet the row is yielded with its last line, for slow pipes."""
+    text = json.dumps({"key": "a", "value": [{"x": "{"}] * 2000}, indent=2) + "\n"
+    decoder = Mock(wraps=json.JSONDecoder())
+    monkeypatch.setattr(json_rows, "_DECODER", decoder)
+    lines = iter([*text.splitlines(keepends=True), "later"])
+
+    assert next(json_rows.across_lines(lines)) == (1, json.loads(text))
+    assert list(lines) == ["later"]
+    assert decoder.raw_decode.call_count < 50
+
+
+@pytest.mark.parametrize("broken", ["b", "c"])
+def test_objects_inside_a_broken_row_are_no_rows(broken):
+    """Such as the tags of AWS, which have a key and a value too."""
+    rows = [{"key": key, "value": [{"Key": "tag", "Value": "1"}] * 2} for key in "abc"]
+    read = Read(json.dumps(rows, indent=2).replace(f'"{broken}",', f'"{broken}"'))
+
+    assert (set(read.keys), len(read.bad)) == (set("abc") - {broken}, 1)
+
+
+def test_joined_files_may_each_have_a_byte_order_mark():
+    """As in `cat *.jsonl | holdfast load -`."""
+    assert len(Read('\ufeff{"key":"a","value":"1"}\n' * 2).rows) == 2

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import gzip
+import io
 from contextlib import suppress
 
 import pytest
+from holdfast._text_files import TextLines
 from holdfast.cli.files.problems import FileError
 from hypothesis import given
 from hypothesis import strategies as st
@@ -106,3 +108,72 @@ def test_any_file_gives_rows_or_a_refusal(data):
     """No other exception."""
     with suppress(FileError):
         Read(data)
+
+
+@pytest.mark.parametrize(
+    "names",
+    ["Schlüssel,Wert", "id,value", "deviceId,settingValue", "k,v", "key,vaule", "Column1,Column2",
+     "Key (id),Value (text)", "config_key,config_value", "Fleet settings, March 2024"],
+)  # fmt: skip
+def test_other_column_names_are_not_stored_as_a_row(names):
+    """Even if the keys below them are words too."""
+    with pytest.raises(FileError, match=r"line 1: .*--no-header"):
+        Read(f"{names}\ncolor,red\nsize,big\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["key1,value1\nkey2,value2", "name,Ann\ncity,Rome", "api_key,abc\nmode,data", "a,a value\nb,b value",
+     "PAR1/rack,1\nPAR2/rack,2", "BZh,1\nBZi,2", "{user:1}:a,1\n{user:1}:b,2",
+     "Fleet settings, March 2024\nExported:,today\nkey,value\na,1\nb,2"],
+)  # fmt: skip
+def test_rows_that_only_resemble_something_else_are_loaded(text):
+    """Column names, the signature of a binary format, JSON; or their title resembles a row."""
+    assert len(Read(text).rows) == 2
+
+
+@pytest.mark.parametrize("name", ["TTL (minutes)", "ttl_days", "cacheTtl", "Lifetime", "expire", "max-age"])
+def test_a_time_to_live_under_another_name_is_not_left_out(name):
+    """The keys would stay forever."""
+    with pytest.raises(FileError, match="time to live"):
+        Read(f"key,value,{name}\na,1,5\n")
+    assert Read(f"key,value,ttl,{name}\na,1,5,5\n").rows[0].ttl_ms == 5000
+    assert Read("key,value,throttle\na,1,5\n").keys == {"a": "1"}
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("'key','value'\n'a','1'\n", "single quotes"),
+        ("('a', '1')\n('b', '2')\n", "single quotes"),
+        ('{ key: "a", value: 1 }\n', "not JSON"),
+        ('[["a","1"],["b","2"]]', "not an object"),
+    ],
+)
+def test_what_programs_print_is_not_cut_at_its_commas(text, problem):
+    """Quotes and brackets would become part of the keys."""
+    with pytest.raises(FileError, match=problem):
+        Read(text)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "base64"])
+def test_an_encoding_that_cannot_read_the_file_is_refused(encoding):
+    """One that needs a byte-order mark, or is not for text."""
+    with pytest.raises(FileError, match=f"(?i){encoding}"):
+        Read("a,1\n", encoding=encoding)
+
+
+def test_the_first_block_is_small_with_the_line_ends_of_a_macintosh():
+    """It is split once for each separator, and held in memory."""
+    assert len(TextLines(io.BytesIO(b"a,1\r" * 100_000)).first_block(0)) <= 1 << 14
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("start", ["[", "[ "])
+def test_the_first_block_may_end_inside_a_character(encoding, start):
+    """As in an array that is one long line."""
+    file = io.BytesIO((start + "😀" * 50_000).encode(encoding))
+
+    (line,) = TextLines(file, characters_max=1000).first_block(0)
+
+    assert set(line.removeprefix(start)) == {"😀"}

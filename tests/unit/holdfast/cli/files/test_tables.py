@@ -79,3 +79,52 @@ def test_rows_that_only_look_filled_are_skipped():
     read = Read("key,value\na,1\n   \n , \nb\0\0,2\n")
 
     assert (read.keys, read.bad) == ({"a": "1", "b": "2"}, {})
+
+
+@pytest.mark.parametrize(
+    ("text", "good"),
+    [
+        ('key,value\na,"on\nb,5"\nz,1\n', {"z"}),
+        ('key,value\n"a,on\nb",5\nz,1\n', {"z"}),
+        ('value,key\n"on,a\n5",b\n1,z\n', {"z"}),
+        ('key,value\na,"on\nb,2\n\nc,5"\n', {"b"}),
+        ('key,value,ttl\n/a/1,"on\n/a/2,2,1h\n/a/3,5"\n', {"/a/2"}),
+        ('key,value\nroom one,"on\nroom two,2\nroom three,5"\n', {"room two"}),
+    ],
+)
+def test_a_forgotten_quote_is_found_whatever_the_keys_look_like(text, good):
+    """Also if the very next line closes it, and in any column."""
+    read = Read(text)
+
+    assert set(read.keys) == good
+    assert "a quote opens here" in read.bad[2]
+
+
+@pytest.mark.parametrize("value", ["Dear Ann,\nWell, no.\nBye", "Main St 1\nAustin, TX", "[\n 1,\n 2]"])
+def test_text_of_several_lines_is_one_value(value):
+    """In prose, a space follows the comma."""
+    assert Read(f'key,value\nnote,"{value}"\n').keys == {"note": value}
+
+
+@pytest.mark.parametrize("second", ["key,value\nb,2", "\ufeffValue,Key\n2,b", "key,ttl,value\nb,1h,2"])
+def test_joined_files_are_each_read_by_their_own_header(second):
+    """As in `cat *.csv | holdfast load -`."""
+    read = Read(f"key,value\nvalue,1\n{second}\n")
+
+    assert (read.keys, read.bad) == ({"value": "1", "b": "2"}, {})
+    assert "column names again" in read.remarks[0]
+
+
+def test_comments_and_rules_are_not_stored():
+    """Although they contain the separator."""
+    read = Read("|key|value|\n|---|---|\n|#1|on|\n|# old|off|\n")
+
+    assert (read.keys, list(read.bad)) == ({"#1": "on"}, [4])
+
+
+@pytest.mark.parametrize("row", ["3.52099E+14;on", "a;3,52099E+14", 'a;="007"', "a;\\N"])
+def test_what_an_export_has_made_of_a_cell_is_remarked(row):
+    """A rounded serial number, a formula, a database's NULL. They may also be meant, so they are stored."""
+    read = Read(f"key;value\n{row}\n")
+
+    assert (len(read.rows), len(read.remarks)) == (1, 1)
