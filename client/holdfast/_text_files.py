@@ -175,6 +175,10 @@ class TextLines:
         """From now on call this before each read of the file, which may block until more arrives."""
         self._file.before_read = callback
 
+    def has_more(self, within_s: float) -> bool:
+        """Whether an unbuffered file can be read within this time. True if that cannot be known."""
+        return self._file.has_more(within_s)
+
     def read_in_pieces(self) -> None:
         """From the start yield lines longer than 64 Ki characters in pieces, instead of refusing them."""
         self._in_pieces = True
