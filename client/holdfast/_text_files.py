@@ -153,15 +153,18 @@ class TextLines:
     def __next__(self) -> str:
         return next(self._lines)
 
-    def first_block(self, pause_s: float) -> list[str]:
+    def first_block(self, pause_s: float, enough: re.Pattern[str] | None = None) -> list[str]:
         """The first lines, up to 64 KiB, but at least one. They are yielded again later.
 
         pause_s: if a pipe has sent a line and then nothing for so long, that is the first block.
+        enough: a long first line that begins like this is cut, instead of being read to its end.
         """
         with self._explaining():
             self._open()
             block = self._content.head(_BLOCK_BYTES, pause_s)
             while not _has_line(block) and len(block) < self._characters_max and not self._content.has_ended:
+                if enough and enough.match(block[:_HEAD_BYTES].decode(self.encoding, "ignore")):
+                    break
                 block = self._content.head(2 * len(block), pause_s)
             is_all = self._content.has_ended
             # The block may end inside a character.

@@ -5,6 +5,7 @@ What could be read in two ways is refused: the message shows both and names the 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from holdfast.cli.files.rows import BLANKS, BadRow, Remark, Row
 
 FIRST_BLOCK_PAUSE_S: Final = 0.25
 FORMATS: Final = ("csv", "json", "jsonl", "tsv")
+_MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header")')  # an array, or an export of etcd
 
 
 class Asked(NamedTuple):
@@ -45,7 +47,7 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
     """
     lines = TextLines(file, encoding=asked.encoding)
     try:
-        block = lines.first_block(FIRST_BLOCK_PAUSE_S)
+        block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
     except TextFileError as problem:
         raise FileError(str(problem)) from None
     unreadable = tables.undecoded_line(block, lines.encoding)

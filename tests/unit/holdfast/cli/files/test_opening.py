@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 from holdfast._text_files import TextLines
+from holdfast.cli.files.opening import Asked, open_file
 from holdfast.cli.files.problems import FileError
 from hypothesis import given
 from hypothesis import strategies as st
@@ -177,3 +178,14 @@ def test_the_first_block_may_end_inside_a_character(encoding, start):
     (line,) = TextLines(file, characters_max=1000).first_block(0)
 
     assert set(line.removeprefix(start)) == {"😀"}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("start", ["[", '{"header":{},"kvs":['])
+def test_json_in_one_line_is_recognised_by_its_start(start, encoding):
+    """The copies of a first block of 8 MiB would take more memory than the whole load."""
+    file = io.BytesIO((start + '{"key":"YQ==","value":"YQ=="},' * 50_000).encode(encoding))
+
+    open_file(file, Asked(), lambda *_: None)
+
+    assert file.tell() <= 64 << 10
