@@ -24,6 +24,7 @@ JAVA_NEEDS = (
 
 GO_PACKAGES = (
     "golang-go golang-google-grpc-dev golang-google-protobuf-dev protobuf-compiler protoc-gen-go-1-5"
+    " golang-github-golang-protobuf-1-5-dev"
     " protoc-gen-go-grpc"
 )
 JAVA_PACKAGES = (
