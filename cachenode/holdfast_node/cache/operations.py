@@ -283,17 +283,17 @@ def _room_for(
     return make_room(space, growth, written, tuple(before))
 
 
-def read(space: Keyspace, op: Op, hide_expired_at: int | None) -> OpResult:
+def read(space: Keyspace, op: Op, hide_expired_at: int | None, now_ms: int = 0) -> OpResult:
     """Serves a Get or Scan. Changes nothing."""
     if op.kind == GET:
         record = space.buckets.get(op.key)
         if hide_expired_at is not None and record is not None and 0 < _unpack(record)[2] <= hide_expired_at:
             record = None
-        return found(record, space.stamp_ms)
+        return found(record, now_ms or space.stamp_ms)
     assert op.range is not None, "reads are Get and Scan"
     page = scan(
         space, op.range.start, op.range.end, op.limit, limits.SCAN_BYTES_MAX, op.keys_only, hide_expired_at,
-        op.among,
+        op.among, now_ms,
     )  # fmt: skip
     return OpResult(page=page)
 
@@ -307,6 +307,7 @@ def scan(
     keys_only: bool,
     hide_expired_at: int | None = None,
     among: KeyRange | None = None,
+    now_ms: int = 0,
 ) -> Page:
     """Keys of [start, end) in order.
 
@@ -314,7 +315,7 @@ def scan(
     """
     items: list[Item] = []
     size = 0
-    stamp_ms = space.stamp_ms
+    stamp_ms = now_ms or space.stamp_ms
     for visited, (key, record) in enumerate(space.buckets.items(start, end)):
         # Keys that are not returned count too, so that the cost of a page is bounded.
         if len(items) >= items_max or size >= bytes_max or visited >= limits.SCAN_VISITS_MAX:

@@ -325,12 +325,13 @@ class State:
 
     # ---- reads -----------------------------------------------------------------------------------------
 
-    def read(self, op: Op, hide_expired_at: int | None = None) -> OpResult:
+    def read(self, op: Op, hide_expired_at: int | None = None, now_ms: int = 0) -> OpResult:
         """Serves a Get or Scan from the present state.
 
         hide_expired_at: the time by which strict_ttl hides expired keys.
+        now_ms: the group's time, from which the time to live counts; 0: the last stamp.
         """
-        return operations.read(self._space, op, hide_expired_at)
+        return operations.read(self._space, op, hide_expired_at, now_ms)
 
     def get(self, key: bytes) -> Record | None:
         """One key's present value."""

@@ -37,6 +37,10 @@ class ShardContext(Protocol):
         """Why a sealed shard refuses operations; None: it serves them."""
         ...
 
+    def time_ms(self) -> int:
+        """The group's clock now. It also runs while no entry is applied."""
+        ...
+
     def request_turn(self) -> None:
         """Asks the driver to call `turn` soon."""
         ...

@@ -342,11 +342,11 @@ class Reads:
 
     def _take(self, read: Read, ops: list[Op], bytes_max: int, *, within: bool) -> Results:
         look, level = self._shard.state.read, read.level
-        hide_at = self._hide_at(level)
+        hide_at, now_ms = self._hide_at(level), self._shard.time_ms()
         results: Results = []
         found = 0
         for op in ops:
-            result = look(op, hide_at)
+            result = look(op, hide_at, now_ms)
             results.append(result)
             # By position, because attributes of named tuples take longer: 2 is `value`, 7 is `page`, whose
             # first field is `items`; an item's field 1 is its value.

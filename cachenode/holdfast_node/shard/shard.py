@@ -187,6 +187,9 @@ class Shard:
         """The group's clock now, as far as this replica knows. Clients count `not_after` from it."""
         return self._leader_tasks.client_stamp_ms()
 
+    def time_ms(self) -> int:
+        return max(self._leader_tasks.stamps.estimate(self.clock.monotonic()), self.state.stamp_ms)
+
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed; see `__init__`."""
         self._leader_tasks.want_policy(policy)
