@@ -289,14 +289,14 @@ def test_an_invalid_watch_is_cancelled_with_its_reason(node: Node) -> None:
 
 
 def start_refused(config: Path, *flags: str) -> str:
-    """Starts a node that must refuse to start. Returns the line that it prints."""
+    """Starts a node that must refuse to start. Returns the message that it prints."""
     command = [sys.executable, "-m", "holdfast_node", "--config", str(config), *flags]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 1, done
     assert "Traceback" not in done.stderr, done.stderr
     lines = [line for line in done.stderr.splitlines() if line.startswith("holdfast: ")]
     assert len(lines) == 1, done.stderr
-    return lines[0]
+    return done.stderr[done.stderr.index(lines[0]) :]
 
 
 def changed(node: NodeProcess, place: Path, *changes: tuple[str, str]) -> Path:

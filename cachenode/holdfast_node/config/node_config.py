@@ -321,7 +321,9 @@ def _check_whole(config: Config, problems: Problems) -> None:
     with problems:
         if (config.cluster_id or not config.join) and not _CLUSTER_ID.match(config.cluster_id):
             raise ConfigError(
-                "cluster_id", f"{config.cluster_id!r} is not 1..64 characters of [A-Za-z0-9._-]"
+                "cluster_id",
+                f"{config.cluster_id!r} is not 1..64 characters of [A-Za-z0-9._-]"
+                ", beginning and ending with a letter or digit",
             )
     with problems:
         if not str(config.data_dir) or str(config.data_dir) == ".":

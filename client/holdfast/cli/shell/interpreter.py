@@ -35,6 +35,8 @@ BUILT_IN: Final = {
     "help": "Lists the commands. `help get` explains one.",
     "use": "Changes the namespace of the following commands: `use sessions`.",
 }
+# JSON and Windows paths outside of quotes, in a line whose quoted parts are cut to their first character.
+_MANGLED: Final = re.compile(r'[{\[,]"|(?<!\\)\\\w')
 _QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""")
 _OPERATORS: Final = frozenset(("|", ">", ">>", "<", "&&", "||", ";", "&"))
 
@@ -206,6 +208,11 @@ def _split(line: str) -> list[str]:
     except ValueError as problem:
         text = str(problem).lower()
         raise ValueError(f"{text}: quote the whole word, or write \\ before a single quote") from None
+    if found := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
+        lost = "backslashes" if found[0][0] == "\\" else "quotes"
+        raise ValueError(
+            f"a word would lose its {lost}: write it in single quotes, as '{{\"a\": 1}}' or 'C:\\x'"
+        )
     if operators := _OPERATORS.intersection(_QUOTED.sub("_", line).split()):
         operator = min(operators)
         raise ValueError(
