@@ -29,10 +29,11 @@ ENVIRONMENT = {
     "holdfast/cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
     "holdfast/cli/context_file.py": "where the contexts of the command line are",
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS, if the program gives no endpoints",
+    "holdfast/_tls/settings.py": "the credentials of a client, if the program gives none",
     "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",
 }
 # Environment variables that set an option of the command line.
-VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS"}
+VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS", "VARIABLES[field]"}  # the last: _tls/settings.py
 # All settings of a node, from file, environment or flag. Add a new one only after checking that no value
 # within its bounds weakens a safety rule of the guard, the WAL or reads.
 JUDGED = {
@@ -42,11 +43,13 @@ JUDGED = {
     "wal.segment_bytes", "wal.total_bytes_max",
     "nodes[].id", "nodes[].address", "nodes[].http", "nodes[].zone",
     "namespaces[].name", "namespaces[].budget_bytes", "namespaces[].eviction", "namespaces[].strict_ttl",
-    "namespaces[].splits",
+    "namespaces[].splits", "peer_port", "nodes[].peer_port", "initial_level", "insecure", "connections_max",
+    "tls.ca_file", "tls.cert_file", "tls.key_file", "tls.mode", "tls.node_names", "tls.require_client_cert",
+    "tls.connection_age_ms",
 }  # fmt: skip
 FLAGS = {
     "-h", "--help", "--config", "--init", "--join", "--address", "--advertise", "--http-address",
-    "--data-dir", "--zone", "--weight",
+    "--data-dir", "--zone", "--weight", "--peer-port", "--insecure", "--tls-ca", "--tls-cert", "--tls-key",
 }  # fmt: skip
 
 

@@ -19,9 +19,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from holdfast._process import awake
+from holdfast._process import awake, dial_slots
 from holdfast._protocol import wire
-from holdfast._session import dial_slots
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
 from holdfast._session.channels import EOF, BytesStream, describe
 from holdfast._session.liveness import CHECK_INTERVAL_S, PeerLiveness

@@ -16,7 +16,9 @@ class Facts:
         return [(2, SHARD), (3, {"keys": 7, "staleness_seconds": None})]
 
     def node_figures(self) -> Mapping[str, float]:
-        return {"wal_disk_full": 0, "clock_offset_seconds": -0.25}
+        zeros = ["wal_disk_full", "feature_level", "insecure"]
+        zeros += ["tls_expiry_timestamp_seconds", "tls_reload_failed"]
+        return {**dict.fromkeys(zeros, 0), "clock_offset_seconds": -0.25}
 
     def peers(self) -> Mapping[int, bool]:
         return {1: True, 3: False}
