@@ -31,8 +31,9 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast.shardmap import ShardMap
+from holdfast.token import FIRST_INCARNATION
 
-from holdfast_node.feature_levels import FIRST_INCARNATION, LEVEL_MAX
+from holdfast_node.feature_levels import LEVEL_MAX
 
 log = logging.getLogger(__name__)
 

@@ -26,9 +26,6 @@ FEATURES: Final = {
 
 LEVEL_MAX: Final = max(FEATURES)
 
-FIRST_INCARNATION: Final = 1
-"""The incarnation of a cluster that was created at level 0. An upgrade keeps it, so tokens stay valid."""
-
 
 def known(level: int) -> int:
     """The level that an entry or a snapshot names. Raises ValueError if this program does not know it."""

@@ -13,6 +13,7 @@ from grpc_health.v1 import health_pb2
 from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
 from holdfast._process.distribution import installed_version
 from holdfast.shardmap import Shard as MapEntry
+from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.asyncio_runner import AsyncioRunner
@@ -33,7 +34,7 @@ from holdfast_node.data_directory import (
     OutdatedError,
     SecondProcessError,
 )
-from holdfast_node.feature_levels import FIRST_INCARNATION, LEVEL_MAX
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import PEER_PORT_ABOVE
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
@@ -135,6 +136,8 @@ class NodeParts:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
         self._core.addresses.correct(moves)
         self._core.addresses.serve_at(self.config.node, self.config.advertise)
+        if self.config.advertised_peer_port and not self._directory.active_level:
+            log.warning("node.peer_port: nodes of release 0.1.0 cannot reach it; finalize the upgrade first")
         self._core.addresses.peer_ports.update((n.id, n.peer_port) for n in self.config.nodes if n.peer_port)
         self.peers_changed()
         self._address_updates = AddressUpdates(
@@ -263,7 +266,7 @@ class NodeParts:
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
         """Stores the metadata, and which configured addresses the cluster knows."""
         incarnation = metadata.incarnation or FIRST_INCARNATION
-        self._served.set_cluster(metadata.level, incarnation)
+        self._served.set_cluster(self._core.level, incarnation)
         try:
             self._directory.record_cluster(metadata.level, incarnation)
             self._directory.save_metadata(node_messages.encode(metadata))

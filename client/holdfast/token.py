@@ -20,6 +20,9 @@ from typing import NamedTuple
 
 ENTRIES_MAX = 1024  # a frame carries the token; 1024 entries of two short keys are about 64 KiB
 
+FIRST_INCARNATION = 1
+"""Of a cluster that was created at feature level 0. An upgrade keeps it, so tokens stay valid."""
+
 
 class BadTokenError(ValueError):
     """Not a valid token: too many entries, or an entry with an invalid range, group or index."""

@@ -205,13 +205,12 @@ class Watch:
         return max(covering or bare, key=_order, default=None) or min(same, key=_order, default=None)
 
     def drop_foreign(self, cluster_id: str, incarnation: int = 0) -> bool:
-        """Drops the caller's points of other clusters and incarnations, whose revisions mean nothing here.
-        True if there were any.
+        """Drops the caller's points if any is of another cluster or incarnation. True if it did.
+
+        It drops all, or one that is left would count for the keys of the others.
         """
-        own = tuple(
-            p for p in self._given if not other_origin(p.cluster_id, p.incarnation, cluster_id, incarnation)
-        )
-        dropped, self._given = len(own) < len(self._given), own
+        dropped = any(other_origin(p.cluster_id, p.incarnation, cluster_id, incarnation) for p in self._given)
+        self._given = () if dropped else self._given
         return dropped
 
     def shown(self, event: Event) -> Event:

@@ -99,3 +99,16 @@ def test_a_new_cluster_starts_at_the_highest_level_with_a_majority(tmp_path):
         assert command.json("cluster", "upgrade")["next_level"] is None
     finally:
         cluster.close()
+
+
+def test_points_of_two_incarnations_start_a_whole_snapshot(cluster):
+    """They were saved while one part of a watch had started over and another had not."""
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
+        client.put("z", "v")
+        with client.watch(prefix="a", or_snapshot=True) as watch:
+            assert [watch.next().kind, watch.next().kind][1] is MarkKind.CAUGHT_UP
+        new = watch.points[0]._replace(start=b"", end=b"m")
+        old = new._replace(start=b"m", end=b"", incarnation=7)
+
+        with client.watch(prefix="", from_=[new, old], or_snapshot=True) as watch:
+            assert (watch.next(30).kind, watch.next(30).key) == (MarkKind.SNAPSHOT_BEGINS, b"z")

@@ -135,3 +135,15 @@ def test_a_joined_node_can_change_its_address(cluster: ProcessCluster) -> None:
         return (address, pb.Node.STATE_UP) in {(found.address, found.state) for found in nodes}
 
     eventually(is_known, "it is up at its new address")
+
+
+def test_the_address_of_a_node_that_is_down_is_not_given_away(cluster: ProcessCluster) -> None:
+    """It would get an address at which it never was, and a new node there would replace it."""
+    two, three = cluster.nodes[2], cluster.nodes[3]
+    follows(cluster)
+    for node in (two, three):
+        node.stop()
+    move(two, {two.address: three.address, three.address: two.address})
+    two.start()
+
+    eventually(lambda: "is the address of node 3" in two.log(), "the move is refused")

@@ -76,14 +76,26 @@ class NodeCertificates:
         logged = ""
         while True:
             await asyncio.sleep(RELOAD_S)
-            before = self.credentials()
-            if await asyncio.to_thread(self._files.reload) is not before:
+            before = self._loaded
+            if await asyncio.to_thread(self._files.reload) is not before.credentials:
                 log.info("tls.reloaded valid_until=%s", _date(self.valid_until))
-                changed()
+                if self._is_trusted_by(before):
+                    changed()
+                else:  # new links would probably fail, so the open ones stay
+                    log.warning("tls.other_ca: the new certificate is of a new CA; all nodes must trust it")
             warning = self._expiry_warning()
             if warning and warning != logged:
                 log.warning("tls.expiry: %s", warning)
             logged = warning
+
+    def _is_trusted_by(self, before: _Loaded) -> bool:
+        host = _host(self._config.advertise)
+        session = before.credentials.client_context, self.http_context(), host
+        try:
+            _handshake_with_itself(*session)
+        except ssl.SSLError:
+            return False
+        return True
 
     # ---- for health and metrics ----
 
@@ -141,7 +153,7 @@ class NodeCertificates:
         if not any(fnmatchcase(name.lower(), pattern.lower()) for name in names for pattern in patterns):
             return (
                 f"has the names {names}, and this node needs {' or '.join(patterns)}: issue one with"
-                " `holdfast certs node`, or set tls.node_names"
+                f" `holdfast certs node{f' --id {node}' if node else ''}`, or set tls.node_names"
             )
         if not any(_is_for(_host(address), kind, value) for kind, value in alternatives):
             return f"is not valid for {_host(address)!r}, the host that the node advertises: issue one for it"

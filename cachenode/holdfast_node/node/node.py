@@ -274,7 +274,7 @@ class NodeCore:
         self._knows_policies = True
         self.addresses.take(metadata.nodes, metadata.placement, metadata.placement_group)
         self.namespaces = {space.name: space for space in metadata.namespaces}
-        self.level = metadata.level
+        self.level = max(self.level, metadata.level)  # a deposed placement leader sends old metadata
         for shard in self.local_replicas.shards.values():
             shard.want_level(metadata.level)
             shard.want_policy(self.policy_of(shard.entry.namespace))

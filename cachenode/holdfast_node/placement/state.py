@@ -13,9 +13,9 @@ from collections.abc import Callable
 from typing import Any
 
 from holdfast.errors import Reason
+from holdfast.token import FIRST_INCARNATION
 
 from holdfast_node.cache.seal import Abort, Seal
-from holdfast_node.feature_levels import FIRST_INCARNATION
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
 from holdfast_node.placement.commands import (

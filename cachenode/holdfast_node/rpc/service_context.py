@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from holdfast.errors import Reason, error
+from holdfast.token import FIRST_INCARNATION
 
-from holdfast_node.feature_levels import FIRST_INCARNATION
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.shard.shard import Shard

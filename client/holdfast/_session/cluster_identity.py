@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from holdfast.errors import ClientUnusableError, Reason, error
-from holdfast.token import Token, other_origin
+from holdfast.token import FIRST_INCARNATION, Token, other_origin
 
 
 class ClusterIdentity:
@@ -32,10 +32,11 @@ class ClusterIdentity:
                 f" but the session's token to cluster {token.cluster_id!r}"
             )
             raise error(Reason.BAD_TOKEN, message)
+        incarnation = incarnation or FIRST_INCARNATION  # release 0.1.0 names none
         if origin := other_origin(token.cluster_id, token.incarnation, cluster_id, incarnation):
             self._incarnations[address] = incarnation
             raise error(Reason.BAD_TOKEN, f"the session's token is of {origin}")
-        token.cluster_id, token.incarnation = cluster_id, incarnation or token.incarnation
+        token.cluster_id, token.incarnation = cluster_id, incarnation
         self._others.clear()
         self._incarnations.clear()
 

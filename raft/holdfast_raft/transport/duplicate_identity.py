@@ -89,7 +89,10 @@ async def ask_peer(rules: HandshakeRules, address: str, met: int = 0) -> Goodbye
     finally:
         if stream is not None:
             stream.close()
-    return answer if isinstance(answer, Goodbye) else None
+    is_node = not rules.certificate_objection(
+        stream.certificate, rules.hello._replace(node=0, address=address)
+    )
+    return answer if is_node and isinstance(answer, Goodbye) else None
 
 
 async def ask_peers(rules: HandshakeRules, addresses: Iterable[str]) -> Goodbye | None:

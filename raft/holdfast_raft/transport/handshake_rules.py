@@ -98,7 +98,9 @@ class HandshakeRules:
         if hello.program_level < self._known.active_level:
             return (
                 f"node {hello.node} runs version {hello.version!r}, which does not know the cluster's feature"
-                f" level {self._known.active_level}: install version {self.hello.version} on it"
+                f" level {self._known.active_level}: install version {self.hello.version} on it. If node"
+                f" {self.hello.node} is new in an older cluster, create its data directory again with"
+                f" initial_level = {hello.program_level}"
             )
         if not self._known.admit(hello.node, hello.incarnation):
             return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted"

@@ -24,7 +24,7 @@ from holdfast_raft.transport.base import Receiver
 from holdfast_raft.transport.codec import encode
 from holdfast_raft.transport.dialer import Dialer
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello
-from holdfast_raft.transport.handshake_rules import HandshakeRules, KnownNodes
+from holdfast_raft.transport.handshake_rules import HANDSHAKE_SECONDS, HandshakeRules, KnownNodes
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.transport.stream import PeerStream
@@ -202,6 +202,9 @@ class TcpTransport:
 
     def renew_links(self) -> None:
         """Replaces the open links after a change of certificates: one a second, so majorities remain."""
+        self._loop.call_later(HANDSHAKE_SECONDS, self._mark_outdated)  # also those in their handshake now
+
+    def _mark_outdated(self) -> None:
         self._outdated = list(self._links.values())
 
     async def close(self) -> None:

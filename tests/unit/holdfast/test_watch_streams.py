@@ -101,7 +101,7 @@ def test_a_watch_over_shards_has_a_part_in_each():
 
     found, points = asyncio.run(run())
     assert found == [b"1", b"2"]
-    assert sorted(points) == [WatchPoint(2, 1, b"", b"m", CLUSTER), WatchPoint(3, 1, b"m", b"", CLUSTER)]
+    assert sorted(points) == [WatchPoint(2, 1, b"", b"m", CLUSTER, 1), WatchPoint(3, 1, b"m", b"", CLUSTER)]
 
 
 def test_points_cover_only_what_was_iterated_over():
@@ -302,7 +302,7 @@ def test_a_point_of_another_cluster_is_compacted(or_snapshot):
                 await client.put("a", "2")
                 await anext(watch)
                 own = watch.points
-            assert own == (WatchPoint(2, 2, b"", b"", CLUSTER),)
+            assert own == (WatchPoint(2, 2, b"", b"", CLUSTER, 1),)
             foreign = own[0]._replace(revision=1, cluster_id="the one before")
             async with client.watch(from_=foreign, or_snapshot=or_snapshot) as watch:
                 return [(await anext(watch)).kind for _ in range(2)], cluster.nodes[0].watch_starts[-1]

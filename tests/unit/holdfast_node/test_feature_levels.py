@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 
 import pytest
+from holdfast.token import FIRST_INCARNATION
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
 from holdfast_node.data_directory import DataDirectory, DirectoryRefusedError
-from holdfast_node.feature_levels import FIRST_INCARNATION, LEVEL_MAX
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement import commands as placement
 from holdfast_node.placement.state import PlacementState
 

@@ -178,7 +178,9 @@ class PlacementAdmin:
             return
         returns = any(node.incarnation == request.incarnation for node in state.nodes.values())
         is_up = there.id == served.node or served.is_connected(there.id)
-        if returns and is_up and served.address_of(there.id) == request.address:
+        # The other node gets this one's old address until it reports its own. So it must be up elsewhere:
+        # a new node at that address would otherwise replace it.
+        if returns and not (is_up and served.address_of(there.id) != request.address):
             raise placement_convert.refusal(address_taken(request.address, there.id))
 
     async def _add_node(self, leading: Leading, request: Any) -> Any:
