@@ -1,0 +1,23 @@
+# Gives each pod its name. Pods need each other to become ready, so the names must resolve before that.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: holdfast}
+  ports:
+    - {name: grpc, port: 7400, appProtocol: tcp}
+    - {name: peer, port: 17400, appProtocol: tcp}
+    - {name: https, port: 7500}
+---
+# Any ready node: the first contact of clients and of joining nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast
+spec:
+  selector: {app.kubernetes.io/name: holdfast}
+  ports:
+    - {name: grpc, port: 7400, appProtocol: tcp}

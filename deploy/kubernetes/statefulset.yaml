@@ -1,0 +1,124 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: holdfast
+spec:
+  serviceName: holdfast-nodes
+  replicas: 3
+  ordinals: {start: 1}  # as node ids do
+  podManagementPolicy: Parallel  # no pod becomes ready alone
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: holdfast}
+    spec:
+      # On SIGTERM a node hands its leaderships over and then ends.
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      enableServiceLinks: false  # they would add variables named HOLDFAST_*
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # or every start would open the data to the group
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: holdfast}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: holdfast}
+      containers:
+        - name: node
+          image: holdfast
+          # The volume decides who a pod is. A founder keeps its configuration there. Any other pod joins: as the
+          # node of its data directory, or as a new node if it has none.
+          command:
+            - sh
+            - -ec
+            - |
+              first=/etc/holdfast/first-start/first-start.toml
+              kept=/var/lib/holdfast/founder.toml
+              if [ -e $first ] && [ ! -e "$HOLDFAST_DATA_DIR" ]; then
+                { echo "node = ${POD##*-}"; cat $first; } > $kept
+                sync $kept
+              fi
+              if [ -e $kept ]; then
+                if [ -e $first ]; then export HOLDFAST_INIT=true; fi
+                exec holdfast serve --config $kept
+              fi
+              exec holdfast serve --join "holdfast.$NAMESPACE.svc:7400" \
+                --advertise "$POD.holdfast-nodes.$NAMESPACE.svc:7400"
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: HOLDFAST_ADDRESS, value: "0.0.0.0:7400"}
+            - {name: HOLDFAST_HTTP_ADDRESS, value: "0.0.0.0:7500"}
+            - {name: HOLDFAST_DATA_DIR, value: /var/lib/holdfast/data}
+            - {name: HOLDFAST_TLS_CA_FILE, value: /etc/holdfast/tls/ca.crt}
+            - {name: HOLDFAST_TLS_CERT_FILE, value: /etc/holdfast/tls/tls.crt}
+            - {name: HOLDFAST_TLS_KEY_FILE, value: /etc/holdfast/tls/tls.key}
+            # For `kubectl exec POD -- holdfast ...`.
+            - {name: HOLDFAST_ENDPOINTS, value: "$(POD).holdfast-nodes.$(NAMESPACE).svc:7400"}
+            - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
+            - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/tls.crt}
+            - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
+          ports:
+            - {name: grpc, containerPort: 7400}
+            - {name: peer, containerPort: 17400}
+            - {name: https, containerPort: 7500}
+          lifecycle:
+            preStop:
+              sleep: {seconds: 5}  # until the client service sends no more connections here
+          startupProbe:
+            httpGet: {path: /healthz, port: https, scheme: HTTPS}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          readinessProbe:
+            httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 2
+          # Only after two minutes: restarting a busy node makes the others busier.
+          livenessProbe:
+            httpGet: {path: /healthz, port: https, scheme: HTTPS}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 12
+          # No CPU limit: throttling delays heartbeats. Memory: docs/operations/capacity.md.
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/holdfast}
+            - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}  # no subPath: it would miss renewals
+            - {name: first-start, mountPath: /etc/holdfast/first-start, readOnly: true}
+            - {name: scratch, mountPath: /tmp}
+      volumes:
+        - name: tls
+          secret: {secretName: holdfast-tls, defaultMode: 0440}
+        - name: first-start
+          configMap: {name: holdfast-first-start, optional: true}
+        - name: scratch
+          emptyDir: {medium: Memory, sizeLimit: 16Mi}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}

@@ -1,0 +1,105 @@
+"""The manifests in deploy/kubernetes fit the published schemas, each other and the program."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import click
+import kubernetes_validate
+import pytest
+import yaml
+from holdfast.cli.app import root
+from holdfast_node.config import load
+from holdfast_node.config.addresses import peer_address
+
+from tests.repo.sources import ROOT
+
+FOLDER = ROOT / "deploy" / "kubernetes"
+KUSTOMIZATION = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
+OBJECTS = [
+    found for name in KUSTOMIZATION["resources"] for found in yaml.safe_load_all((FOLDER / name).read_text())
+]
+HEADLESS, CLIENTS, STATEFUL_SET, BUDGET = OBJECTS
+POD = STATEFUL_SET["spec"]["template"]
+(CONTAINER,) = POD["spec"]["containers"]
+MOUNTS = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}
+DOMAIN = f"{KUSTOMIZATION['namespace']}.svc"
+OLDEST, NEWEST = "1.31", "1.37"
+
+
+@pytest.mark.parametrize("version", [OLDEST, NEWEST])
+def test_the_manifests_fit_the_schemas(version):
+    """Of the oldest supported Kubernetes and of a recent one."""
+    for found in OBJECTS:
+        assert kubernetes_validate.validate(found, version, strict=True) == version
+
+
+def test_a_misspelt_field_is_noticed():
+    """Also deep in the pod."""
+    wrong = json.loads(json.dumps(STATEFUL_SET).replace("readinessProbe", "readynessProbe"))
+
+    with pytest.raises(kubernetes_validate.ValidationError):
+        kubernetes_validate.validate(wrong, OLDEST, strict=True)
+
+
+def test_services_and_budget_select_the_pods():
+    """Pods have their names before they are ready; clients get only ready ones."""
+    labels = POD["metadata"]["labels"]
+
+    assert HEADLESS["spec"]["selector"] == CLIENTS["spec"]["selector"] == labels
+    assert BUDGET["spec"]["selector"] == STATEFUL_SET["spec"]["selector"] == {"matchLabels": labels}
+    assert STATEFUL_SET["spec"]["serviceName"] == HEADLESS["metadata"]["name"]
+    assert HEADLESS["spec"]["publishNotReadyAddresses"]
+    assert "publishNotReadyAddresses" not in CLIENTS["spec"]
+
+
+def config_of(pod, is_first_start, home):
+    """Runs the pod's command with a `holdfast` that prints what it is given, and loads that."""
+    program = home / "holdfast"
+    program.write_text(
+        f"#!{sys.executable}\nimport json, os, sys\nprint(json.dumps([sys.argv[2:], dict(os.environ)]))"
+    )
+    program.chmod(0o755)
+    fields = {"metadata.name": pod, "metadata.namespace": KUSTOMIZATION["namespace"]}
+    given = {"PATH": f"{home}:{os.defpath}"}
+    for entry in CONTAINER["env"]:
+        given[entry["name"]] = entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
+    volume = str(FOLDER if is_first_start else home)
+    command = [word.replace(MOUNTS["first-start"], volume) for word in CONTAINER["command"]]
+    command[-1] = command[-1].replace(MOUNTS["data"], str(home)).replace("$HOLDFAST_DATA_DIR", f"{home}/data")
+    arguments, environment = json.loads(subprocess.check_output(command, env=given, timeout=60))
+    serve = root.get_command(click.Context(root), "serve")
+    options = serve.make_context("serve", arguments).params
+    return load(options["file"], environment, {name: options[name] for name in ("join", "advertise")})
+
+
+@pytest.mark.parametrize("is_first_start", [True, False])
+@pytest.mark.parametrize("index", range(STATEFUL_SET["spec"]["replicas"]))
+def test_the_configuration_of_each_pod_loads(index, is_first_start, tmp_path):
+    """A pod always advertises its own name, but its ordinal is a node id only at the first start."""
+    ordinal = STATEFUL_SET["spec"]["ordinals"]["start"] + index
+    pod = f"{STATEFUL_SET['metadata']['name']}-{ordinal}"
+    service = f"{CLIENTS['metadata']['name']}.{DOMAIN}:7400"
+
+    config = config_of(pod, is_first_start, tmp_path)
+
+    expected = (ordinal, True, "") if is_first_start else (0, False, service)
+    assert (config.node, config.init, config.join) == expected
+    assert config.advertise == f"{pod}.{HEADLESS['metadata']['name']}.{DOMAIN}:7400"
+    assert config.data_dir.parent == Path(MOUNTS["data"])
+    assert Path(config.tls.key_file).parent == Path(MOUNTS["tls"])
+    listening = [config.address, peer_address(config.address, config.peer_port), config.http_address]
+    assert listening == [f"0.0.0.0:{port['containerPort']}" for port in CONTAINER["ports"]]
+
+
+def test_a_founder_restarts_as_the_node_of_its_volume(tmp_path):
+    """Whatever the pod is called, and without the permission to start empty."""
+    config_of("holdfast-2", True, tmp_path)
+
+    config = config_of("holdfast-3", False, tmp_path)
+
+    assert (config.node, config.init, config.join) == (2, False, "")
