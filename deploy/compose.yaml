@@ -1,49 +1,49 @@
-# The same three-node cluster as `holdfast dev`, a container each. Run both commands from the repository's root:
-#   HOLDFAST_INIT=true podman-compose -f deploy/compose.yaml up --build   first start only; Ctrl-C once all are ready
-#   podman-compose -f deploy/compose.yaml up --detach                     every later start
-#   holdfast cluster status --endpoints 127.0.0.1:7400
+# Three nodes with TLS, each with its own network namespace, name and key. From the repository's root:
+#   docker compose -f deploy/compose.yaml build
+#   docker compose -f deploy/compose.yaml run --rm certs                  once, and to renew the certificates
+#   HOLDFAST_INIT=true docker compose -f deploy/compose.yaml up --wait    first start only
+#   docker compose -f deploy/compose.yaml up --wait                       right after it, and every later start
+#   docker compose -f deploy/compose.yaml run --rm cli cluster status
 #
-# The second command replaces the containers by some without HOLDFAST_INIT. They start again with the host, and
-# refuse an empty volume: a node that lost its disk must not come back under its old name. With Podman, the start
-# with the host needs `systemctl enable podman-restart`.
-#
-# Nodes bind loopback only while TLS is not available, so the containers share one network namespace, the host's.
+# Without HOLDFAST_INIT a node refuses an empty volume: one that lost its disk must not return under its old id.
 name: holdfast
 
 x-node: &node
   image: holdfast
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
-  network_mode: host
+  pull_policy: never
   restart: always
   # A small process 1 that passes signals on, so that SIGTERM counts from the container's first moment.
   init: true
   stop_grace_period: 15s
   environment: &environment
-    HOLDFAST_DATA_DIR: /var/lib/holdfast/data
     HOLDFAST_INIT: ${HOLDFAST_INIT:-false}
+    HOLDFAST_TLS_CA_FILE: /tls/ca.crt
+    HOLDFAST_TLS_CERT_FILE: /tls/tls.crt
+    HOLDFAST_TLS_KEY_FILE: /tls/tls.key
+  # http.client asks the node itself, whatever https_proxy says.
+  healthcheck:
+    test:
+      - CMD-SHELL
+      - >-
+        python -c "import http.client as h, ssl;
+        c = h.HTTPSConnection('127.0.0.1:7500', context=ssl.create_default_context(cafile='/tls/ca.crt'));
+        c.request('GET', '/readyz'); exit(c.getresponse().status != 200)"
+    interval: 5s
+    timeout: 2s
+    start_period: 20s
 
 services:
-  node-1:
+  cache-1:
     <<: *node
+    build: {context: .., dockerfile: deploy/Containerfile}
     environment:
       <<: *environment
       HOLDFAST_NODE: "1"
     volumes:
       - ./node.example.toml:/etc/holdfast/node.toml:ro
       - node-1:/var/lib/holdfast
-    # http.client asks the node itself, whatever http_proxy says.
-    healthcheck: &healthcheck
-      test:
-        - CMD-SHELL
-        - >-
-          python -c "import http.client as h; c = h.HTTPConnection('127.0.0.1:7500');
-          c.request('GET', '/healthz'); exit(c.getresponse().status != 200)"
-      interval: 5s
-      timeout: 2s
-      start_period: 20s
-  node-2:
+      - tls-1:/tls:ro
+  cache-2:
     <<: *node
     environment:
       <<: *environment
@@ -51,14 +51,8 @@ services:
     volumes:
       - ./node.example.toml:/etc/holdfast/node.toml:ro
       - node-2:/var/lib/holdfast
-    healthcheck:
-      <<: *healthcheck
-      test:
-        - CMD-SHELL
-        - >-
-          python -c "import http.client as h; c = h.HTTPConnection('127.0.0.1:7501');
-          c.request('GET', '/healthz'); exit(c.getresponse().status != 200)"
-  node-3:
+      - tls-2:/tls:ro
+  cache-3:
     <<: *node
     environment:
       <<: *environment
@@ -66,15 +60,55 @@ services:
     volumes:
       - ./node.example.toml:/etc/holdfast/node.toml:ro
       - node-3:/var/lib/holdfast
-    healthcheck:
-      <<: *healthcheck
-      test:
-        - CMD-SHELL
-        - >-
-          python -c "import http.client as h; c = h.HTTPConnection('127.0.0.1:7502');
-          c.request('GET', '/healthz'); exit(c.getresponse().status != 200)"
+      - tls-3:/tls:ro
+
+  # The only container that sees the key of the CA. It runs as root to hand each key to the user of the nodes.
+  certs:
+    image: holdfast
+    pull_policy: never
+    profiles: [tools]
+    user: root
+    network_mode: none
+    working_dir: /ca
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        [ -e certs/ca.key ] || holdfast certs ca
+        for id in 1 2 3; do holdfast certs node --replace --id $$id cache-$$id 127.0.0.1; done
+        holdfast certs client --replace admin
+        for name in node-1 node-2 node-3 admin; do
+          install -m 0644 certs/ca.crt /tls/$$name/ca.crt
+          install -m 0644 certs/$$name.crt /tls/$$name/tls.crt
+          install -m 0600 -o 10001 certs/$$name.key /tls/$$name/tls.key
+        done
+    volumes:
+      - ca:/ca
+      - tls-1:/tls/node-1
+      - tls-2:/tls/node-2
+      - tls-3:/tls/node-3
+      - tls-admin:/tls/admin
+
+  # The command line. An application needs the same network and variables.
+  cli:
+    image: holdfast
+    pull_policy: never
+    profiles: [tools]
+    command: [cluster, status]
+    environment:
+      HOLDFAST_ENDPOINTS: cache-1:7400,cache-2:7400,cache-3:7400
+      HOLDFAST_TLS_CA: /tls/ca.crt
+      HOLDFAST_TLS_CERT: /tls/tls.crt
+      HOLDFAST_TLS_KEY: /tls/tls.key
+    volumes:
+      - tls-admin:/tls:ro
 
 volumes:
   node-1:
   node-2:
   node-3:
+  ca:
+  tls-1:
+  tls-2:
+  tls-3:
+  tls-admin:

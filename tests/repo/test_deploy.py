@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 import tomllib
@@ -19,9 +20,10 @@ from threading import Thread
 
 import pytest
 import yaml
-from holdfast_node.config import first_map, load
+from holdfast_node.config import first_map, from_mapping, load
 from holdfast_node.monitoring.metrics import METRICS
 
+from tests.certificates import Certificates
 from tests.repo.sources import PACKAGES, ROOT
 
 DEPLOY = ROOT / "deploy"
@@ -44,38 +46,54 @@ def test_the_example_configuration_works_for_every_node(node):
     assert len(first_map(config).shards) == 4
 
 
-def test_the_compose_file_runs_the_example_cluster():
-    """Each service is a different node of the example, with its own volume and health check."""
-    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
-    nodes = tomllib.loads((DEPLOY / "node.example.toml").read_text())["nodes"]
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_the_compose_file_runs_the_example_cluster(node):
+    """Each service advertises its own name, and reads TLS files from the volume that `certs` fills for it."""
+    text = (DEPLOY / "compose.yaml").read_text().replace("${HOLDFAST_INIT:-false}", '"false"')
+    services = yaml.safe_load(text)["services"]
+    service = services[f"cache-{node}"]
+    mounts = {volume.split(":")[1]: volume.split(":")[0] for volume in service["volumes"]}
 
-    assert [int(s["environment"]["HOLDFAST_NODE"]) for s in services.values()] == [n["id"] for n in nodes]
-    assert len({s["volumes"][1] for s in services.values()}) == len(nodes)
-    for service, node in zip(services.values(), nodes, strict=True):
-        assert node["http"] in service["healthcheck"]["test"][-1]
-        assert (DEPLOY / service["volumes"][0].partition(":")[0]).is_file()
+    config = load(DEPLOY / mounts["/etc/holdfast/node.toml"], service["environment"])
+
+    assert (config.node, config.advertise, config.tls_mode) == (node, f"cache-{node}:7400", "require")
+    assert "network_mode" not in service
+    assert mounts[str(config.data_dir.parent)] == f"node-{node}"
+    assert f"{mounts[str(Path(config.tls.key_file).parent)]}:/tls/node-{node}" in services["certs"]["volumes"]
+
+
+def test_the_guide_configures_a_joining_node():
+    """The file that install.md shows is accepted."""
+    (text,) = re.findall(r"(?s)```toml\n(.*?)```", (ROOT / "docs/operations/install.md").read_text())
+
+    assert from_mapping(tomllib.loads(text)).join
 
 
 @pytest.mark.parametrize(("status", "is_healthy"), [(200, True), (503, False)])
-def test_health_checks_ask_the_node_and_no_proxy(status, is_healthy):
+def test_health_checks_ask_the_node_and_no_proxy(status, is_healthy, tmp_path):
     """The command of the compose file, in an environment with a proxy that does not answer."""
 
     class Node(BaseHTTPRequestHandler):
         def do_GET(self):
-            self.send_response(status if self.path == "/healthz" else 404)
+            self.send_response(status if self.path == "/readyz" else 404)
             self.end_headers()
 
         def log_message(self, *_):
             pass
 
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
-    kind, command = services["node-1"]["healthcheck"]["test"]
+    kind, command = services["cache-1"]["healthcheck"]["test"]
+    files = Certificates(tmp_path).node()
+    command = command.replace("/tls/ca.crt", files["ca_file"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files["cert_file"], files["key_file"])
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # has `python`, as the image does
     with HTTPServer(("127.0.0.1", 0), Node) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
         Thread(target=server.handle_request).start()
         ended = subprocess.run(
-            ["sh", "-c", command.replace("7500", str(server.server_port))],
-            env={**os.environ, "PATH": path, "http_proxy": "http://127.0.0.1:1", "HTTP_PROXY": "http://127.0.0.1:1"},
+            ["sh", "-c", command.replace(":7500", f":{server.server_port}")],
+            env={**os.environ, "PATH": path, "https_proxy": "http://127.0.0.1:1"},
             check=False, capture_output=True, timeout=60,
         )  # fmt: skip
 
