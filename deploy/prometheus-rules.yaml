@@ -96,3 +96,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} stalls for over 0.5 s: too little CPU, swapping, or a pause of the machine"
+      - alert: HoldfastCertificateExpiresSoon
+        expr: holdfast_tls_expiry_timestamp_seconds - time() < 14 * 86400 >= 2 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} of cluster {{ $labels.cluster }}, or its CA, expires within 14 days"
+          action: "holdfast certs renew; install the files. No restart is needed."
+      - alert: HoldfastCertificateExpiresNow
+        # last_over_time: scrapes fail once it has expired.
+        expr: last_over_time(holdfast_tls_expiry_timestamp_seconds[1h]) - time() < 2 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} of cluster {{ $labels.cluster }}, or its CA, expires within 2 days or has expired"
+          action: "Renew it now: nobody can connect to a node with an expired certificate."
+      - alert: HoldfastCertificateReloadFailed
+        expr: holdfast_tls_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot use its new certificate files"
+          action: "/readyz names the cause. Correct the files before a restart: the node would not start."
+      - alert: HoldfastInsecure
+        expr: holdfast_insecure == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} accepts plaintext from other machines"
+          action: "Anyone who reaches it can read and change everything. Move the cluster to TLS."

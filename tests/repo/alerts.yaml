@@ -31,6 +31,10 @@ tests:
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.4x120"}
+      # 15 days are left; a key came a minute after its certificate; a move to TLS began ten minutes ago.
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "1296000x120"}
+      - {series: 'holdfast_tls_reload_failed{cluster="blue", instance="n1"}', values: "0x116 1x3"}
+      - {series: 'holdfast_insecure{cluster="blue", instance="n1"}', values: "0x80 1x39"}
       # Many stalls, none above 0.5 s.
       - {series: 'holdfast_loop_stall_seconds_count{cluster="blue", instance="n1"}', values: "0+5x120"}
       - {series: 'holdfast_loop_stall_seconds_bucket{cluster="blue", instance="n1", le="0.5"}', values: "0+5x120"}
@@ -121,3 +125,21 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastShardNearlyFull", alertstate="firing", severity="warning", cluster="blue", instance="n1", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastClockOff", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastLoopStalls", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+
+  - name: certificates with 13 days, one day and no time left, unusable files, and plaintext
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "1123200x80"}
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n2"}', values: "86400x80"}
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n3"}', values: "300x20 stale"}
+      - {series: 'holdfast_tls_reload_failed{cluster="blue", instance="n1"}', values: "1x80"}
+      - {series: 'holdfast_insecure{cluster="blue", instance="n4"}', values: "1x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresSoon", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n3"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastCertificateReloadFailed", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastInsecure", alertstate="firing", severity="warning", cluster="blue", instance="n4"}', value: 1}
