@@ -9,6 +9,9 @@ import holdfast.v1.WatchGrpc;
 import io.grpc.*;
 import io.grpc.protobuf.ProtoUtils;
 import io.grpc.stub.ClientCalls;
+import java.io.File;
+import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.net.URI;
 import java.security.SecureRandom;
@@ -39,8 +42,8 @@ public final class Holdfast implements AutoCloseable {
   /** endpoints: "HOST:PORT,HOST:PORT,...", all nodes of the cluster. */
   public Holdfast(String endpoints) {
     NameResolverRegistry.getDefaultRegistry().register(new Nodes());
-    channel = ManagedChannelBuilder.forTarget("holdfast:///" + endpoints.replace(" ", ""))
-        .usePlaintext().defaultServiceConfig(CONFIG).enableRetry()
+    channel = Grpc.newChannelBuilder("holdfast:///" + endpoints.replace(" ", ""), credentials())
+        .defaultServiceConfig(CONFIG).enableRetry()
         .keepAliveTime(10, TimeUnit.SECONDS).keepAliveTimeout(1, TimeUnit.SECONDS) // for a node that hangs
         .build();
     byte[] random = new byte[16];
@@ -48,6 +51,22 @@ public final class Holdfast implements AutoCloseable {
     session = ByteString.copyFrom(random);
     GetResponse got = cache().get(GetRequest.newBuilder().setKey(key("any key, to learn the time")).build());
     clock = got.getHeader().getStampMs() - System.currentTimeMillis();
+  }
+
+  /** TLS with the files that HOLDFAST_TLS_CA, _CERT and _KEY name. Plaintext if none is set. */
+  private static ChannelCredentials credentials() {
+    String ca = System.getenv().getOrDefault("HOLDFAST_TLS_CA", "");
+    String cert = System.getenv().getOrDefault("HOLDFAST_TLS_CERT", "");
+    String key = System.getenv().getOrDefault("HOLDFAST_TLS_KEY", "");
+    if ((ca + cert + key).isEmpty()) return InsecureChannelCredentials.create();
+    TlsChannelCredentials.Builder tls = TlsChannelCredentials.newBuilder();
+    try {
+      if (!ca.isEmpty()) tls.trustManager(new File(ca));
+      if (!(cert + key).isEmpty()) tls.keyManager(new File(cert), new File(key));
+    } catch (IOException unreadable) {
+      throw new UncheckedIOException(unreadable);
+    }
+    return tls.build();
   }
 
   /** For one call: a deadline is a point in time. */
@@ -212,7 +231,9 @@ public final class Holdfast implements AutoCloseable {
           List<EquivalentAddressGroup> nodes = new ArrayList<>();
           for (String endpoint : target.getPath().substring(1).split(",")) {
             String[] parts = endpoint.split(":");
-            nodes.add(new EquivalentAddressGroup(new InetSocketAddress(parts[0], Integer.parseInt(parts[1]))));
+            Attributes name = // which the node's certificate must have
+                Attributes.newBuilder().set(EquivalentAddressGroup.ATTR_AUTHORITY_OVERRIDE, endpoint).build();
+            nodes.add(new EquivalentAddressGroup(new InetSocketAddress(parts[0], Integer.parseInt(parts[1])), name));
           }
           listener.onResult(ResolutionResult.newBuilder().setAddresses(nodes).build());
         }

@@ -3,7 +3,9 @@
 "use strict";
 const crypto = require("node:crypto");
 const dns = require("node:dns/promises");
+const fs = require("node:fs");
 const path = require("node:path");
+const tls = require("node:tls");
 const grpc = require("@grpc/grpc-js");
 const loader = require("@grpc/proto-loader");
 
@@ -36,6 +38,19 @@ function why(error) {
   return bytes && definition["holdfast.v1.Error"].deserialize(bytes);
 }
 
+/** TLS with the files that HOLDFAST_TLS_CA, _KEY and _CERT name. Plaintext if none is set. */
+function credentials(hosts) {
+  const files = ["CA", "KEY", "CERT"].map((name) => process.env[`HOLDFAST_TLS_${name}`]);
+  if (!files.some(Boolean)) return grpc.credentials.createInsecure();
+  // grpc-js expects one name for all addresses, but each node has its own.
+  const checkServerIdentity = (_, certificate) => {
+    const errors = hosts.map((host) => tls.checkServerIdentity(host, certificate));
+    return errors.every(Boolean) ? errors[0] : undefined;
+  };
+  const contents = files.map((file) => (file ? fs.readFileSync(file) : null));
+  return grpc.credentials.createSsl(...contents, { checkServerIdentity });
+}
+
 class Holdfast {
   #cache;
   #watch;
@@ -45,17 +60,19 @@ class Holdfast {
 
   /** endpoints: "HOST:PORT,HOST:PORT,...", all nodes of the cluster. */
   static async connect(endpoints) {
-    const found = await Promise.all(endpoints.split(",").map(async (endpoint) => {
-      const [host, port] = endpoint.trim().split(":");
+    const nodes = endpoints.split(",").map((endpoint) => endpoint.trim().split(":"));
+    const security = credentials(nodes.map(([host]) => host));
+    const found = await Promise.all(nodes.map(async ([host, port]) => {
       return `${(await dns.lookup(host, { family: 4 })).address}:${port}`;
     }));
     const client = new Holdfast();
     const options = {
       "grpc.service_config": JSON.stringify(CONFIG),
+      "grpc.ssl_target_name_override": "holdfast", // only for SNI, which takes no IP address
       "grpc.keepalive_time_ms": 2000, "grpc.keepalive_timeout_ms": 1000, // a node that hangs closes no connection
     };
-    client.#cache = new Cache(`ipv4:${found.join(",")}`, grpc.credentials.createInsecure(), options);
-    client.#watch = new Watch(`ipv4:${found.join(",")}`, grpc.credentials.createInsecure(), options);
+    client.#cache = new Cache(`ipv4:${found.join(",")}`, security, options);
+    client.#watch = new Watch(`ipv4:${found.join(",")}`, security, options);
     const { header } = await client.call("Get", { key: { keyText: "any key, to learn the time" } });
     client.#clock = Number(header.stampMs) - Date.now();
     return client;

@@ -30,6 +30,7 @@ GO_PACKAGES = (
 JAVA_PACKAGES = (
     "default-jdk-headless libgrpc-java libprotobuf-java libguava-java libnetty-java libperfmark-java"
     " libgeronimo-annotation-1.3-spec-java protobuf-compiler protobuf-compiler-grpc-java-plugin"
+    " libnetty-tcnative-java libnetty-tcnative-jni"
 )
 # The compiler runs once, so it should not optimise itself.
 QUICK = ("-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC")
@@ -95,14 +96,18 @@ def build_java(home: Path) -> Programs:
     found = [sorted(map(str, JARS.glob(pattern))) for pattern in JAVA_NEEDS]
     jars = [jar for some in found for jar in some]
     tools = map(shutil.which, ("java", "javac", "protoc"))
-    need(JAVA_PACKAGES, *tools, plugin, all(found))
+    openssl = sorted(Path("/usr/lib").glob("*/jni/libnetty-tcnative.so"))
+    need(JAVA_PACKAGES, *tools, plugin, all(found), bool(openssl))
     made, classes = home / "made", home / "classes"
     made.mkdir(parents=True)
     flags = (f"--java_out={made}", f"--plugin=protoc-gen-grpc-java={plugin}", f"--grpc-java_out={made}")
     run("protoc", *PROTOS, *flags, cwd=home)
     sources = (*made.rglob("*.java"), *(EXAMPLES / "java").glob("*.java"))
     run("javac", *QUICK, "-proc:none", "-nowarn", "-d", classes, "-cp", ":".join(jars), *sources, cwd=home)
-    java = ["java", "-XX:TieredStopAtLevel=1", "-cp", ":".join((str(classes), *jars))]
+    # Debian's Netty needs this library for TLS, and loads it only under this name.
+    shutil.copy(openssl[0], home / "libnetty_tcnative.so")
+    paths = (f"-Djava.library.path={home}", "-cp", ":".join((str(classes), *jars)))
+    java = ["java", "-XX:TieredStopAtLevel=1", *paths]
     return Programs([*java, "First"], [*java, "WatchKeys"])
 
 

@@ -11,12 +11,13 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
+from tests.certificates import Certificates, variables
 from tests.integration.direct import Node
 from tests.integration.example_programs import LANGUAGES, ROOT, Missing, Programs
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running
@@ -107,11 +108,15 @@ def run_first(cluster: ProcessCluster, program: Programs) -> str:
 
 def results(name: str, built: dict[str, Future[Programs]], tried: dict[str, Tried]) -> Tried:
     """What a language printed. Skips if it is not installed, fails if it does not compile."""
+    programs_of(name, built)
+    return tried[name]
+
+
+def programs_of(name: str, built: dict[str, Future[Programs]]) -> Programs:
     try:
-        built[name].result()
+        return built[name].result()
     except Missing as missing:
         pytest.skip(f"the {name} examples were not run: {missing}")
-    return tried[name]
 
 
 @pytest.mark.parametrize("name", LANGUAGES)
@@ -138,14 +143,44 @@ def test_the_watch_of_the_example_misses_and_repeats_nothing(
     assert lines.count("restart") == 1
 
 
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    """One node with a certificate for 127.0.0.1."""
+    home = tmp_path_factory.mktemp("secured")
+    certificates = Certificates(home / "certs")
+    with closing(ProcessCluster(home, nodes=1, environment=variables(certificates.node()))) as cluster:
+        cluster.nodes[1].tls = certificates.client()
+        cluster.start(init=True)
+        yield cluster.nodes[1]
+
+
+@pytest.mark.parametrize("name", LANGUAGES)
+def test_the_example_uses_tls_and_checks_the_host(
+    name: str, built: dict[str, Future[Programs]], secured: NodeProcess
+) -> None:
+    """The same node is refused under a name that its certificate does not have."""
+    assert secured.tls
+    settings = [f"{key}={value}" for key, value in variables(secured.tls._asdict()).items()]
+    command = ["env", *settings, *programs_of(name, built).first]
+
+    right, wrong = (
+        subprocess.run([*command, address], capture_output=True, text=True, timeout=60, check=False)
+        for address in (secured.address, secured.address.replace("127.0.0.1", "localhost"))
+    )
+
+    assert right.stdout + right.stderr == FIRST
+    assert wrong.returncode != 0
+    assert "localhost" in wrong.stderr
+
+
 def commands(cluster: ProcessCluster) -> list[list[str]]:
-    """The grpcurl and buf commands of the guide, for this cluster."""
+    """The plaintext grpcurl and buf commands of the guide, for this cluster."""
     text = GUIDE.read_text().replace("\\\n", "")
     for port, number in GUIDE_PORTS.items():
         text = text.replace(f"127.0.0.1:{port}", cluster.nodes[number].address)
     blocks = re.findall(r"```console\n(.*?)```", text, re.DOTALL)
     lines = [command for block in blocks for command in re.split(r"^\$ ", block, flags=re.MULTILINE)]
-    return [shlex.split(line) for line in lines if line.startswith(("grpcurl", "buf curl"))]
+    return [shlex.split(line) for line in lines if line.startswith(("grpcurl -plaintext", "buf curl"))]
 
 
 def runnable(words: list[str]) -> list[str]:

@@ -7,14 +7,18 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
@@ -47,16 +51,48 @@ type Client struct {
 	clock    time.Duration // the cluster's time less ours
 }
 
+// credentialsOption is TLS with the files that HOLDFAST_TLS_CA, _CERT and _KEY name. Plaintext if none is set.
+func credentialsOption() (grpc.DialOption, error) {
+	ca, cert, key := os.Getenv("HOLDFAST_TLS_CA"), os.Getenv("HOLDFAST_TLS_CERT"), os.Getenv("HOLDFAST_TLS_KEY")
+	if ca+cert+key == "" {
+		return grpc.WithInsecure(), nil // deprecated, but as good as insecure.NewCredentials() and in every 1.x
+	}
+	settings := &tls.Config{}
+	if ca != "" {
+		roots, err := os.ReadFile(ca)
+		if err != nil {
+			return nil, err
+		}
+		settings.RootCAs = x509.NewCertPool()
+		if !settings.RootCAs.AppendCertsFromPEM(roots) {
+			return nil, fmt.Errorf("%s has no certificate in PEM", ca)
+		}
+	}
+	if cert+key != "" {
+		pair, err := tls.LoadX509KeyPair(cert, key)
+		if err != nil {
+			return nil, fmt.Errorf("HOLDFAST_TLS_CERT and HOLDFAST_TLS_KEY: %w", err)
+		}
+		settings.Certificates = []tls.Certificate{pair}
+	}
+	return grpc.WithTransportCredentials(credentials.NewTLS(settings)), nil
+}
+
 // Connect takes HOST:PORT of all nodes.
 func Connect(ctx context.Context, endpoints ...string) (*Client, error) {
+	security, err := credentialsOption()
+	if err != nil {
+		return nil, err
+	}
 	nodes := manual.NewBuilderWithScheme("holdfast")
 	state := resolver.State{}
 	for _, endpoint := range endpoints {
-		state.Addresses = append(state.Addresses, resolver.Address{Addr: strings.TrimSpace(endpoint)})
+		endpoint = strings.TrimSpace(endpoint)
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: endpoint, ServerName: endpoint})
 	}
 	nodes.InitialState(state)
 	conn, err := grpc.Dial("holdfast:///nodes", grpc.WithResolvers(nodes), grpc.WithDefaultServiceConfig(config),
-		grpc.WithInsecure(), // deprecated, but as good as insecure.NewCredentials() and in every 1.x
+		security,
 		// A node that hangs closes no connection.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: time.Second}))
 	if err != nil {
