@@ -358,6 +358,11 @@ def _check_identity(
             f"data directory {path} belongs to node {identity.node}, the configuration names node {node}:"
             " correct `node` or `data_dir`"
         )
+    if first_shape and not shape:
+        raise DirectoryRefusedError(
+            f"data directory {path} belongs to one of the first nodes of its cluster: start it with its"
+            " configuration file, without --join"
+        )
     if first_shape != shape:
         raise DirectoryRefusedError(
             f"data directory {path} was created for other shards than the configuration describes. The"

@@ -27,6 +27,7 @@ ENVIRONMENT = {
     "holdfast_node/__main__.py": "hands it to config.load, which knows the settings below and no others",
     "holdfast/cli/server/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
     "holdfast/cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
+    "holdfast/cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast/cli/context_file.py": "where the contexts of the command line are",
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS, if the program gives no endpoints",
     "holdfast/_tls/settings.py": "the credentials of a client, if the program gives none",

@@ -14,7 +14,7 @@ import ssl
 import time
 from collections.abc import Callable
 from fnmatch import fnmatchcase
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from holdfast._tls import failures
 from holdfast._tls.credentials import CredentialFiles, Credentials, CredentialsError
@@ -67,8 +67,8 @@ class NodeCertificates:
             raise CredentialsError("cert", failures.explain(problem, name)) from None
         if objection := self._mismatch(own, self._config.node, self._config.advertise):
             raise CredentialsError("cert", f"{name} {objection}")
-        issuers = [_time(ca, "notAfter") for ca in for_peers.get_ca_certs() if ca["subject"] == own["issuer"]]
-        until = min(_time(own, "notAfter"), max(issuers, default=float("inf")))
+        for_http.load_verify_locations(files.paths["cert"])  # lists the intermediates; it verifies nobody
+        until = _end_of_chain(own, for_http.get_ca_certs())
         self._loaded = _Loaded(credentials, for_peers, for_http, _time(own, "notBefore"), until)
 
     async def follow_files(self, changed: Callable[[], None]) -> None:
@@ -169,6 +169,14 @@ def _handshake_with_itself(client: ssl.SSLContext, server: ssl.SSLContext, host:
             data, wire[:] = bytes(wire), b""
             side.receive(data, bytearray())
     return accepting.certificate
+
+
+def _end_of_chain(certificate: Certificate, authorities: list[Any]) -> float:
+    """When the first certificate on the way to the root expires."""
+    issuers = [ca for ca in authorities if ca["subject"] == certificate["issuer"]]
+    rest = [ca for ca in authorities if ca not in issuers]
+    above = max((_end_of_chain(ca, rest) for ca in issuers), default=float("inf"))
+    return min(_time(certificate, "notAfter"), above)
 
 
 def _is_for(host: str, kind: str, value: str) -> bool:

@@ -11,7 +11,7 @@ from holdfast._session.session_log import SessionLog
 from holdfast._session.stream_pool import Spawn
 from holdfast.errors import Reason, TlsError
 
-DIAGNOSE_EVERY_S: Final = 5.0  # for each address
+DIAGNOSE_EVERY_S: Final = 1.0  # for each address
 
 
 class ConnectionFailures:

@@ -6,6 +6,7 @@ one, so a new certificate may be beside the old key for a moment; the previous s
 
 from __future__ import annotations
 
+import base64
 import logging
 import os
 import ssl
@@ -19,6 +20,11 @@ log = logging.getLogger("holdfast")
 
 FILE_BYTES_MAX: Final = 4 << 20  # the bundle of a system has about 200 KiB
 _CONTENTS: Final = {"ca": b"CERTIFICATE-----", "cert": b"CERTIFICATE-----", "key": b"PRIVATE KEY-----"}
+
+# The encoded OIDs of RSA, P-256 and P-384. `ssl` takes other keys too, but handshakes of gRPC fail with them.
+_KEY_KINDS: Final = tuple(
+    map(bytes.fromhex, ("06092a864886f70d010101", "06082a8648ce3d030107", "06052b81040022"))
+)
 
 
 class CredentialsError(Exception):
@@ -102,7 +108,9 @@ class CredentialFiles:
         except OSError as problem:
             if getattr(problem, "reason", "") in {"KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:
                 raise CredentialsError(
-                    "key", f"{key} is not the key of {cert}: use the pair that was made together"
+                    "key",
+                    f"{key} is not the key of {cert}: use the pair that was made together, and put"
+                    " intermediates behind the certificate",
                 ) from None
             raise CredentialsError(
                 "cert", f"{cert} or {key} cannot be used ({problem}): issue them again"
@@ -115,6 +123,11 @@ class CredentialFiles:
     def _load(self, pem: Pem) -> Credentials:
         found = Credentials(pem, self.context(server=False), self._server_name)
         found.client_context.set_alpn_protocols(["h2"])
+        if pem.cert is not None:
+            first = base64.b64decode(pem.cert.partition(_CONTENTS["cert"])[2].partition(b"-----")[0] + b"==")
+            if not any(kind in first for kind in _KEY_KINDS):
+                message = f"{self.paths['cert']} has a kind of key that gRPC lacks: use RSA, P-256 or P-384"
+                raise CredentialsError("cert", message)
         if self._read() != pem:  # `ssl` reads the files itself
             raise CredentialsError("cert", "the certificate files changed while they were read: try again")
         if self._check is not None:
@@ -139,7 +152,9 @@ def _content(field: str, path: Path) -> bytes:
     if _CONTENTS[field] not in data:
         what = "private key" if field == "key" else "certificate"
         raise CredentialsError(
-            field, f"{path} has no {what} in PEM form (-----BEGIN ...): give the file with the {what}"
+            field,
+            f"{path} has no {what} in PEM form (-----BEGIN ...): give the file with the {what}."
+            " Convert DER and PKCS#12 with openssl, and save text as ASCII",
         )
     if field == "key" and (b"BEGIN ENCRYPTED" in data or b"4,ENCRYPTED" in data):
         raise CredentialsError(

@@ -26,8 +26,8 @@ _UNTRUSTED: Final = (
     "it does not trust the CA of our certificate: use one of its CA, or add ours to its CA file"
 )
 _NEEDS_TLS: Final = (
-    "it requires TLS: give the CA file and a client certificate (--tls-ca, --tls-cert and --tls-key, or"
-    " tls=holdfast.Tls(...))"
+    "it requires TLS: give the CA file and a certificate (--tls-ca, --tls-cert and --tls-key, or"
+    " tls=holdfast.Tls(...)). With --endpoints, those of a context need --context"
 )
 _BY_REASON: Final = {
     "WRONG_VERSION_NUMBER": _NO_TLS,
@@ -62,7 +62,10 @@ def _verification(problem: ssl.SSLCertVerificationError) -> str:
     if problem.verify_code == _NOT_YET_VALID:
         return f"is not valid yet: wait, or correct {clock}"
     if problem.verify_code in _UNKNOWN_ISSUER:
-        return "is signed by a CA that is not in our CA file: add that CA, or use a certificate of ours"
+        return (
+            "is signed by a CA that is not in our CA file: give a CA file with its root, and put any"
+            " intermediates behind the certificate"
+        )
     if problem.verify_code in _WRONG_HOST:
         host = problem.verify_message.rpartition(" ")[2].rstrip(".")
         return f"is not valid for {host}: use a host that it names, or issue one for this host"
@@ -106,8 +109,8 @@ async def _after_handshake(
     if credentials.pem.cert is None:
         return _NEEDS_CERTIFICATE
     return (
-        "it rejects our certificate, which has expired, is not valid yet or is not signed by its CA:"
-        " `holdfast certs show FILE` shows dates and issuer"
+        "it rejects our certificate, which has expired, is not valid yet, lacks the usage clientAuth or is"
+        " not signed by its CA: `holdfast certs show FILE` shows dates and issuer"
     )
 
 

@@ -14,6 +14,7 @@ arguments in parameters.py.
 
 from __future__ import annotations
 
+import os
 import textwrap
 from collections.abc import Callable, Coroutine
 from functools import cached_property
@@ -364,6 +365,7 @@ def run(
         next_step: which command helps after a refusal. The server's message gives the reason.
         continues: what continues in the cluster after Ctrl-C, and which command follows it.
     """
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or gRPC prints each failed handshake, in its own words
     context = click.get_current_context(silent=True)
     options = context.find_object(Options) if context is not None else None
     try:

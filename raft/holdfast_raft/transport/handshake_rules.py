@@ -36,6 +36,8 @@ REFUSAL_CHARS_MAX = 300
 EPOCH_MAX = 1 << 63
 """No clock gives such an epoch. If it were accepted, its sender could never connect again."""
 
+_NO_PEER = "unless it is just joining, it was removed, and can only join again with an empty data directory"
+_OTHER_DISK = "if its data directory was lost, start it with --join and an empty one"
 _OTHER_CLUSTER = "correct the addresses of the nodes, or `cluster_id`"
 
 
@@ -94,7 +96,7 @@ class HandshakeRules:
                 + _OTHER_CLUSTER
             )
         if hello.node not in self._peers:
-            return f"node {hello.node} is not a peer of node {self.hello.node}"
+            return f"node {hello.node} is not a peer of node {self.hello.node}: {_NO_PEER}"
         if hello.program_level < self._known.active_level:
             return (
                 f"node {hello.node} runs version {hello.version!r}, which does not know the cluster's feature"
@@ -103,7 +105,7 @@ class HandshakeRules:
                 f" initial_level = {hello.program_level}"
             )
         if not self._known.admit(hello.node, hello.incarnation):
-            return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted"
+            return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted: {_OTHER_DISK}"
         return ""
 
     def is_unknown_acquaintance(self, hello: Hello) -> bool:

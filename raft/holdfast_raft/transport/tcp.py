@@ -284,9 +284,11 @@ class TcpTransport:
                 if peer < self._hello.node and not self.is_connected(peer)
             ]
             asking = (duplicate_identity.ask_peer(self._rules, address, met) for address, met in missing)
-            for answer in await asyncio.gather(*asking):
+            for (address, _), answer in zip(missing, await asyncio.gather(*asking), strict=True):
                 if answer is not None and answer.holder:
                     self.identity_taken(answer)
+                elif answer is not None and answer.lasting:
+                    self._rules.log_refusal(address, f"the peer refuses this node: {answer.why}")
 
     def _report_address(self, hello: Hello) -> None:
         if hello.address:

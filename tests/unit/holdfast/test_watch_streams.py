@@ -101,7 +101,10 @@ def test_a_watch_over_shards_has_a_part_in_each():
 
     found, points = asyncio.run(run())
     assert found == [b"1", b"2"]
-    assert sorted(points) == [WatchPoint(2, 1, b"", b"m", CLUSTER, 1), WatchPoint(3, 1, b"m", b"", CLUSTER)]
+    assert sorted(points) == [
+        WatchPoint(2, 1, b"", b"m", CLUSTER, 1),
+        WatchPoint(3, 1, b"m", b"", CLUSTER, 1),
+    ]
 
 
 def test_points_cover_only_what_was_iterated_over():

@@ -52,7 +52,7 @@ def test_after_a_split_two_parts_resume_at_the_old_point():
 
     found, points, sent, waited = asyncio.run(run())
     assert found == [b"1", b"2", b"3", b"4"]
-    assert points == [WatchPoint(10, 3, b"", b"m", CLUSTER, 1), WatchPoint(11, 3, b"m", b"", CLUSTER)]
+    assert points == [WatchPoint(10, 3, b"", b"m", CLUSTER, 1), WatchPoint(11, 3, b"m", b"", CLUSTER, 1)]
     assert sent == [(b"", b"m", 2, 2), (b"m", b"", 2, 2)]
     assert waited == []
 
@@ -82,7 +82,7 @@ def test_after_a_merge_each_part_resumes_at_its_own_point():
 
     found, points, sent = asyncio.run(run())
     assert found == [b"%d" % n for n in range(8)]
-    assert points == [WatchPoint(12, 5, b"", b"m", CLUSTER, 1), WatchPoint(12, 5, b"m", b"", CLUSTER)]
+    assert points == [WatchPoint(12, 5, b"", b"m", CLUSTER, 1), WatchPoint(12, 5, b"m", b"", CLUSTER, 1)]
     assert sorted(sent[:2]) == [(b"", b"m", 2, 3), (b"m", b"", 3, 1)]
     assert sent[2:] == [(b"", b"", 12, 5)]
 
@@ -140,8 +140,8 @@ def test_what_waited_at_a_split_is_not_counted_as_seen():
             return sorted(points), sorted(later), found
 
     points, later, found = asyncio.run(run())
-    assert points == [WatchPoint(2, 1, b"", b"m", CLUSTER, 1), WatchPoint(2, 1, b"m", b"", CLUSTER)]
-    assert later == [WatchPoint(2, 2, b"", b"m", CLUSTER, 1), WatchPoint(2, 2, b"m", b"", CLUSTER)]
+    assert points == [WatchPoint(2, 1, b"", b"m", CLUSTER, 1), WatchPoint(2, 1, b"m", b"", CLUSTER, 1)]
+    assert later == [WatchPoint(2, 2, b"", b"m", CLUSTER, 1), WatchPoint(2, 2, b"m", b"", CLUSTER, 1)]
     assert found == [b"1", b"1", b"2", b"3", b"2", b"3"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import hashlib
 import json
 import logging
@@ -253,3 +254,16 @@ def test_a_failed_sync_ends_the_node(tmp_path: Path, caplog: pytest.LogCaptureFi
 
     assert "Input/output error" in why
     assert not acknowledged
+
+
+def test_a_node_does_not_join_a_cluster_of_another_name(tmp_path: Path) -> None:
+    """If its configuration has a name."""
+    first = config_of(tmp_path / "first")
+    second = dataclasses.replace(config_of(tmp_path / "second"), join=first.address, cluster_id="other")
+
+    async def main() -> None:
+        async with one_node(first):
+            with pytest.raises(StartRefusedError, match="is a node of cluster 'test'"):
+                await run(second, stop=asyncio.Event())
+
+    asyncio.run(main())

@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 
 METHOD = "/holdfast.v1.Placement/JoinCluster"
 LIST_METHOD = "/holdfast.v1.Placement/ListNodes"
+MAP_METHOD = "/holdfast.v1.Placement/GetMap"
 ATTEMPTS = 20
 PAUSE_S = 0.5
 TIMEOUT_S = 5.0
@@ -83,6 +84,15 @@ async def settle(config: Config) -> tuple[Config, Joined | None]:
         dataclasses.replace(config, cluster_id=answer.cluster_id, node=answer.node),
         Joined(incarnation, news),
     )
+
+
+def _check_cluster(config: Config, map_response: bytes) -> None:
+    found = pb.GetMapResponse.FromString(map_response).cluster_id
+    if found != config.cluster_id:
+        raise JoinRefusedError(
+            f"{config.join} is a node of cluster {found!r}, and the configuration names"
+            f" {config.cluster_id!r}: correct --join or `cluster_id`"
+        )
 
 
 def _has_news(path: Path) -> bool:
@@ -138,6 +148,8 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
             if is_known:
                 request.address = await _kept_address(channel, incarnation) or config.advertise
             try:
+                if config.cluster_id:
+                    _check_cluster(config, await channel.unary_unary(MAP_METHOD)(b"", timeout=TIMEOUT_S))
                 answer: pb.JoinClusterResponse = await call(request, timeout=TIMEOUT_S)
             except grpc.aio.AioRpcError as failure:
                 problem = str(errors.from_peer(failure, is_write=False))

@@ -142,6 +142,8 @@ def _name_text(name: x509.Name) -> str:
 
 
 def _host(text: str) -> x509.GeneralName:
+    if text.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 - it is refused
+        raise CommandError(f"nobody connects to {text}: give the hosts under which the node is reached")
     with contextlib.suppress(ValueError):
         return x509.IPAddress(ipaddress.ip_address(text.strip("[]")))
     name = text.lower().removesuffix(".")

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
+import subprocess
 from types import SimpleNamespace
 
+import holdfast
 import pytest
 from holdfast._tls.credentials import CredentialFiles
 from holdfast._tls.failures import explain
@@ -13,7 +16,7 @@ from holdfast_node.network import certificates
 from holdfast_node.network.certificates import NodeCertificates
 
 from tests.certificates import Certificates
-from tests.one_node import config_of
+from tests.one_node import config_of, one_node
 from tests.unit.holdfast_raft.peers import Node, running, say, until
 
 HERE = ("127.0.0.1",)
@@ -124,3 +127,35 @@ def test_a_link_carries_large_messages_and_is_renewed(ca):
             await one.seen.until_told("connected", 2)
 
     asyncio.run(main())
+
+
+def issued(folder, name, curve, days, issuer=""):
+    """A certificate of openssl, which can also sign others. Returns its table [tls]."""
+    cert, key = (str(folder / f"{name}.{ending}") for ending in ("crt", "key"))
+    signer = ["-CA", f"{issuer}.crt", "-CAkey", f"{issuer}.key"] if issuer else []
+    words = f"req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:{curve} -days {days} -subj /CN={name}"
+    more = ["-addext", "subjectAltName=IP:127.0.0.1", "-out", cert, "-keyout", key, *signer]
+    subprocess.run(["openssl", *words.split(), *more], cwd=folder, check=True, capture_output=True)
+    return {"ca_file": str(folder / "root.crt"), "cert_file": cert, "key_file": key}
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_a_chain_of_another_tool_serves_and_ends_with_its_intermediate(tmp_path):
+    """A key that only gRPC cannot use is refused, or clients would be locked out without a word."""
+    issued(tmp_path, "root", "P-256", 900)
+    issued(tmp_path, "middle", "P-256", 2, "root")
+    table = issued(tmp_path, "holdfast-node", "P-384", 90, "middle")
+    with (tmp_path / "holdfast-node.crt").open("a") as file:
+        file.write((tmp_path / "middle.crt").read_text())
+    config = config_of(tmp_path / "data", tls=table)
+
+    async def main():
+        tls = holdfast.Tls(*table.values())
+        async with one_node(config), holdfast.connect(config.address, tls=tls, timeout_s=30) as client:
+            await client.put("k", "v")
+
+    asyncio.run(main())
+    own = NodeCertificates(config)
+    assert round((own.valid_until - own._loaded.valid_from) / 86_400) == 2
+    with pytest.raises(ConfigError, match="use RSA, P-256 or P-384"):
+        NodeCertificates(config_of(tmp_path, tls=issued(tmp_path, "holdfast-node", "P-521", 9, "root")))
