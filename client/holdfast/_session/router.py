@@ -75,7 +75,11 @@ class Router:
         return self._adopt(self.map.overlaid(fresh), now) if fresh else ()
 
     def _adopt(self, changed: ShardMap, now: float) -> tuple[Shard, ...]:
+        addresses = self.nodes() if self._suspect else {}
         known, self.map = self.map, changed
+        for node, address in self.nodes().items() if addresses else ():
+            if addresses.get(node, address) != address:
+                self._suspect.pop(node, None)  # it failed at an address that it has left
         self._readers.clear()
         fresh = tuple(s for s in changed.shards if known.shards and known.group(s.group) is None)
         for shard in changed.shards:
@@ -114,6 +118,11 @@ class Router:
         if failure.reason in _CANNOT_LEAD:
             self.forget_leader(shard.group, node)
         return False
+
+    def may_have_moved(self, failure: HoldfastError, shard: Shard) -> bool:
+        """Whether the failure names a leader at an unknown address, or at one that has stopped answering."""
+        hint = next((r.node for r in shard.replicas if r.address == failure.leader), None)
+        return bool(failure.leader) and (hint is None or (hint in self._suspect and hint not in self.ready))
 
     def not_leader(self, shard: Shard, node: int, leader_address: str, now: float) -> bool:
         """`node` reported that it does not lead. True: it named another node that can be asked."""

@@ -372,8 +372,8 @@ class Session:
         elif shard is not None:
             if call.level > LINEARIZABLE:
                 self.router.refused_read(shard, stream.node, now)
-            if failure.reason is Reason.CROSS_SHARD:
-                self.refresh_map()  # the caller plans its next request with the map
+            if failure.reason is Reason.CROSS_SHARD or self.router.may_have_moved(failure, shard):
+                self.refresh_map()  # the caller plans its next request with the map, or the leader has moved
             has_hint = self.router.learn_from_failure(failure, shard, stream.node, now)
             older = (known for known in failure.shards if known.group < shard.group)
             node_is_behind = any(place in known.range for known in older)
@@ -486,6 +486,7 @@ class Session:
             self.streams.connect(self.router.unconnected(fresh, self._loop.time()))
             living = {shard.group for shard in self.router.map.shards}
             self._group_clocks.replace_groups([shard.group for shard in fresh], living)
+        self._route_all(self.streams.follow_moves())
         self.streams.close_departed_later()
 
     def note_connection_failure(self, what: str) -> None:

@@ -19,6 +19,7 @@ import random
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
+from holdfast._session.call import Call
 from holdfast._session.channels import Channels
 from holdfast._session.liveness import SLACK_MAX
 from holdfast._session.router import Router
@@ -75,6 +76,19 @@ class StreamPool:
         for node, address in nodes.items():
             if node not in self.by_node:
                 self.open(address, node)
+
+    def follow_moves(self) -> list[Call]:
+        """Stops waiting for addresses that nodes have left, which may be silent. Returns their calls."""
+        unsent: list[Call] = []
+        waiting = {node: stream for node, stream in self.by_node.items() if not stream.was_welcomed}
+        addresses = self._router.nodes() if waiting else {}
+        for node, stream in waiting.items():
+            if addresses.get(node, stream.address) != stream.address:
+                del self.by_node[node]
+                unsent += stream.backlog
+                stream.node, stream.backlog = 0, []
+                self.open(addresses[node], node)
+        return unsent
 
     def ready(self) -> list[NodeStream]:
         """The streams whose node has sent its welcome."""

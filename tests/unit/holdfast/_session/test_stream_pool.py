@@ -1,10 +1,12 @@
 """Streams to nodes that join and leave."""
 
 import asyncio
+import socket
 
 import holdfast
+import pytest
 from holdfast import Level
-from holdfast._session import stream_pool
+from holdfast._session import channels, stream, stream_pool
 
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster
 
@@ -137,3 +139,28 @@ def test_calls_do_not_wait_for_a_slow_welcome(monkeypatch):
             return len(cluster.nodes[0].operations), len(cluster.nodes[1].operations)
 
     assert asyncio.run(run()) == (0, 1)
+
+
+@pytest.mark.parametrize("hint", ["new address", "old address"])
+def test_a_moved_leader_is_found_while_its_old_address_is_silent(monkeypatch, hint):
+    """The hint of a follower is enough: no attempt to connect has to time out."""
+    monkeypatch.setattr(stream, "CONNECT_S", 600)
+    monkeypatch.setattr(stream, "BACKLOG_S", 600)
+    monkeypatch.setattr(channels, "OPTIONS", (("grpc.min_reconnect_backoff_ms", 600_000),))
+
+    async def run(old_address):
+        async with ReshapedCluster(2) as cluster:
+            moved = cluster.nodes[1]
+            new_address, moved.address = moved.address, old_address
+            async with holdfast.connect(cluster.endpoints[0], timeout_s=10) as client:
+                await client.get("k", level=Level.ANY)  # begins to connect to all replicas
+                if hint == "old address":
+                    cluster.address = lambda _: old_address
+                    client._backend.router.mark_lost(2, 0.0)  # as when it stopped
+                moved.address = new_address
+                cluster.lead(2)
+                await client.put("k", "v")
+                return len(moved.operations)
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        assert asyncio.run(run(f"127.0.0.1:{silent.getsockname()[1]}")) == 1
