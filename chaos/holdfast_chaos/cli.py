@@ -18,11 +18,20 @@ import click
 import uvloop
 
 from holdfast_chaos.campaign import line_of, lines, next_seed, options_of, summary, table
+from holdfast_chaos.cluster import host_network, releases
 from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.history.record import Header, RecordError
 from holdfast_chaos.history.record_file import load
 from holdfast_chaos.linearizability.search import STEPS_MAX
-from holdfast_chaos.nemesis.registry import NEMESES, REPLICAS, fitting
+from holdfast_chaos.nemesis.registry import (
+    MAINTENANCE,
+    NEEDS_A_RELEASE,
+    NEEDS_HOSTS,
+    NEEDS_PROXIES,
+    NEMESES,
+    REPLICAS,
+    fitting,
+)
 from holdfast_chaos.plan.schedule import KINDS
 from holdfast_chaos.plan.workload_generators import GENERATORS
 from holdfast_chaos.record_check import WORKLOADS, Budget, check_record
@@ -71,7 +80,9 @@ def root() -> None:
 @root.command("run")
 @click.option("--workload", type=click.Choice(sorted(GENERATORS)), default="register", show_default=True)
 @click.option(
-    "--nemesis", default="", help="Names with commas, or `all` (except freeze); see `list`. [default: none]"
+    "--nemesis",
+    default="",
+    help="Names with commas, or `all` (no freeze, no maintenance); see `list`. [default: none]",
 )
 @click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True)
 @click.option("--time", "seconds", type=click.FloatRange(8), default=60.0, show_default=True, help="Seconds.")
@@ -104,6 +115,25 @@ def root() -> None:
     "--rest", type=float, default=2.5, show_default=True, help="Seconds without a fault after a single fault."
 )
 @_availability_options
+@click.option("--in-order", is_flag=True, help="Run the nemeses once, as they are listed.")
+@click.option(
+    "--deadline",
+    type=click.FloatRange(0.1),
+    default=RunOptions().deadline,
+    show_default=True,
+    help="Seconds for each call.",
+)
+@click.option("--no-errors", is_flag=True, help="A failed call makes the run invalid.")
+@click.option(
+    "--hosts",
+    type=click.Choice(host_network.ADDRESSING),
+    is_flag=False,
+    flag_value="ipv4",
+    help="Give each node a network namespace, and use TLS. Needs root. [without a value: ipv4]",
+)
+@click.option(
+    "--release", default="", metavar="COMMIT", help="The nodes start with the program of this commit."
+)
 @click.option("--program", default="", help="Runs a node: the arguments after `python -m`.")
 @click.option("--scenario", type=click.Choice(sorted(SCENARIOS)), help="Replaces --workload and --nemesis.")
 @click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
@@ -118,6 +148,8 @@ def run_command(
       python -m holdfast_chaos run --workload register --nemesis kill-leader
       # Every nemesis in turn, with several workloads, for ten minutes
       python -m holdfast_chaos run --scenario all --time 600
+      # On three hosts with TLS, no caller notices a new CA or a new address
+      python -m holdfast_chaos run --hosts --nemesis replace-ca,move-node --no-errors
       # Your own build of a node, on five nodes
       python -m holdfast_chaos run --nemesis kill-all --nodes 5 --program "my_node_module"
     """  # noqa: D301 - \b is click's, not Python's
@@ -126,9 +158,30 @@ def run_command(
         raise click.UsageError(f"{out} exists already; --out must name a new folder")
     folder = out or Path("chaos-runs") / time.strftime("%Y%m%dT%H%M%S")
     started = ("-m", *program.split()) if program else ()
-    base = RunOptions(nemeses=nemeses_named(nemesis, facts["nodes"]), seed=seed, program=started, **facts)
+    facts["hosts"] = facts["hosts"] or ""
+    nemeses = nemeses_named(nemesis, facts["nodes"], on_hosts=bool(facts["hosts"]))
+    base = RunOptions(nemeses=nemeses, seed=seed, program=started, **facts)
+    _check_needs(base)
+    if base.hosts:
+        host_network.isolate()
     parts = [("", base)] if scenario is None else scenario_runs(scenario, base)
     raise SystemExit(max([_one_run(options, folder / name) for name, options in parts], key=_SEVERITY.index))
+
+
+def _check_needs(options: RunOptions) -> None:
+    """Raises UsageError if the options or the machine lack something that the run needs."""
+    for names, is_met, need in (
+        (NEEDS_HOSTS, options.hosts, "--hosts"),
+        (NEEDS_PROXIES, not options.hosts, "proxies: leave out --hosts"),
+        (NEEDS_A_RELEASE, options.release and options.in_order, "--release COMMIT and --in-order"),
+        (MAINTENANCE, options.side_by_side == 1, "to be alone: leave out --side-by-side"),
+    ):
+        if not is_met and (unfit := names.intersection(options.nemeses)):
+            raise click.UsageError(f"{min(unfit)} needs {need}")
+    if options.release and not releases.exists(options.release):
+        raise click.UsageError(f"this checkout does not have the commit {options.release}")
+    if options.hosts and (obstacle := host_network.obstacle()):
+        raise click.UsageError(obstacle)
 
 
 def _one_run(options: RunOptions, folder: Path) -> int:
@@ -211,10 +264,12 @@ def _commit() -> str:
     return asked.stdout.strip() or "unknown"
 
 
-def nemeses_named(text: str, nodes: int) -> tuple[str, ...]:
+def nemeses_named(text: str, nodes: int, *, on_hosts: bool = False) -> tuple[str, ...]:
     """The nemeses that an option names, checked against the number of nodes. Raises UsageError."""
     if text == "all":
-        return fitting((name for name in NEMESES if name != "freeze"), nodes)
+        return fitting(
+            (name for name in NEMESES if name not in {"freeze", *MAINTENANCE}), nodes, on_hosts=on_hosts
+        )
     names = tuple(name for name in text.split(",") if name)
     for name in names:
         if name not in NEMESES:
@@ -235,7 +290,9 @@ def command_of(options: RunOptions) -> str:
     shown = {"time": options.seconds, **options._asdict()}
     for name in ("nemeses", "program", "seconds", "command"):
         del shown[name]
-    words += [f"--{name.replace('_', '-')} {value}" for name, value in shown.items()]
+    for name, value in shown.items():
+        if value is not False and value != "":
+            words.append(f"--{name.replace('_', '-')}" + ("" if value is True else f" {value}"))
     return " ".join(words)
 
 

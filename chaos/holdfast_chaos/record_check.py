@@ -16,6 +16,7 @@ from holdfast_chaos.checkers import (
     append_list,
     availability,
     bank,
+    calls,
     completion,
     counter,
     guarantees,
@@ -118,6 +119,7 @@ _CHECKERS: Final[dict[str, Callable[[Case], CheckResult]]] = {
     "ttl": _ttl,
     "replicas": lambda case: replicas.check(case.notes),
     "availability": _availability,
+    "calls": lambda case: calls.check(case.operations),
     "labels": lambda case: labels.check(case.notes),
     "completion": lambda case: completion.check(case.notes, has_end=case.setting("has_end", False)),
 }
@@ -145,6 +147,8 @@ def check_record(record: Record, budget: Budget | None = None) -> tuple[CheckRes
         question = Finding("workload", f"no checker is known for the workload {record.header.workload!r}")
         return (conclude("workload", undecided=[question]),)
     every = [*names, "availability"]
+    if case.setting("no_errors", False):
+        every.append("calls")
     if case.setting("has_end", False):
         every.append("completion")
     if any(note.f in replicas.NOTES for note in noted):

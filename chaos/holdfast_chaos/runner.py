@@ -18,6 +18,7 @@ import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,13 +26,21 @@ import holdfast
 from holdfast import WatchPoint
 
 from holdfast_chaos.cluster.cluster import PLAIN_NODE, Cluster
+from holdfast_chaos.cluster.host_cluster import HostCluster
 from holdfast_chaos.history.record import Header, Record
 from holdfast_chaos.history.record_file import RecordFile, load
 from holdfast_chaos.nemesis.fault_runner import FaultRunner
-from holdfast_chaos.nemesis.registry import MOVES_SHARDS, NEEDS_CONTROL, NEEDS_UNSYNCED_DISK, NEMESES
+from holdfast_chaos.nemesis.registry import (
+    MAINTENANCE,
+    MOVES_SHARDS,
+    NEEDS_CONTROL,
+    NEEDS_UNSYNCED_DISK,
+    NEMESES,
+)
 from holdfast_chaos.plan import keyspace, schedule, workload_generators
 from holdfast_chaos.record_check import Budget, check_record
 from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
+from holdfast_chaos.workloads.client import TIMEOUT_S
 from holdfast_chaos.workloads.client_pool import ClientPool
 from holdfast_chaos.workloads.label_operator import LabelOperator
 from holdfast_chaos.workloads.recorder import Recorder
@@ -69,6 +78,11 @@ class RunOptions(NamedTuple):
         recovery_ms: writes must succeed within this time after a fault is healed.
         p99_ms: bound for the latency during a fault that leaves a majority up, outside of elections.
         command: the command line that repeats the run.
+        hosts: how nodes on hosts are addressed (`host_network.ADDRESSING`); empty: loopback, without TLS.
+        release: the commit whose program the nodes run at first; empty: this checkout.
+        in_order: the nemeses run once, as they are listed.
+        deadline: of each call, in seconds.
+        no_errors: a failed call makes the run INVALID.
     """
 
     workload: str = "register"
@@ -87,6 +101,11 @@ class RunOptions(NamedTuple):
     recovery_ms: float = 2000.0
     p99_ms: float = 500.0
     command: str = ""
+    hosts: str = ""
+    release: str = ""
+    in_order: bool = False
+    deadline: float = TIMEOUT_S
+    no_errors: bool = False
 
 
 class Outcome(NamedTuple):
@@ -129,6 +148,7 @@ def header_of(options: RunOptions, plan: Sequence[schedule.Planned]) -> Header:
         "accounts": list(workload_generators.ACCOUNTS),
         "balance": workload_generators.BALANCE,
         "has_end": True,
+        "no_errors": options.no_errors,
     }
     begun = {fault.name for fault in plan}
     # A nemesis for which the plan has no time is not demanded; the command line reports it.
@@ -145,6 +165,8 @@ def plan_of(options: RunOptions) -> tuple[schedule.Planned, ...]:
     # A short run has a shorter start and end without faults.
     lead, tail = min(2.0, options.seconds / 8), min(5.0, options.seconds / 4)
     times = schedule.Times(options.seconds, options.interval, lead, tail)
+    if options.in_order:
+        return schedule.in_order(random.Random(options.seed), kinds, times)
     return schedule.plan(random.Random(options.seed), kinds, times, side_by_side=options.side_by_side)
 
 
@@ -154,7 +176,8 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
     plan = plan_of(options)
     header = header_of(options, plan)
     path = folder / RECORD
-    cluster = Cluster(
+    make = partial(HostCluster, addressing=options.hosts) if options.hosts else Cluster
+    cluster = make(
         folder / NODES,
         nodes=options.nodes,
         splits=keyspace.splits(options.workload),
@@ -162,6 +185,7 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
         settings=_SETTINGS,
         environment=_environment(options),
         seed=options.seed,
+        release=options.release,
     )
     async with cluster:
         await cluster.start(init=True)
@@ -206,6 +230,7 @@ class _Run:
             clients=options.clients,
             hands=options.hands,
             rate=options.rate,
+            timeout_s=options.deadline,
             groups_are_fixed=not MOVES_SHARDS & set(options.nemeses),
             rng=random.Random(options.seed),
         )
@@ -313,7 +338,8 @@ class _Run:
             await asyncio.gather(*beside, return_exceptions=True)
 
     def _over_s(self) -> float:
-        return max(OVER_S, self._options.seconds, OVER_A_FAULT_S * len(self._plan))
+        for_faults = sum(OVER_S if fault.name in MAINTENANCE else OVER_A_FAULT_S for fault in self._plan)
+        return max(OVER_S, self._options.seconds, for_faults)
 
     async def _faults(self) -> None:
         await self._fault_runner.run(self._plan)

@@ -1,12 +1,12 @@
 """Scenarios: named lists of runs, each with its own workload, faults and cluster.
 
-`all` contains every nemesis; `make chaos` runs it. Its parts differ in the node they need: disk faults need a
-disk that the harness controls, and a power loss needs one that forgets unsynced data. All other faults hit
-the node program as users run it.
+`all` contains every nemesis but those of `nemesis/maintenance`; `make chaos` runs it. Its parts differ in the
+node they need: disk faults need a disk that the harness controls, and a power loss needs one that forgets
+unsynced data. All other faults hit the node program as users run it.
 
 Each part gets a share of the requested time. If the time is short, faults for which the plan has no room are
 left out, and the command line names them. Faults come less often where nodes are down for seconds or restart.
-Nemeses that need a spare node are left out if the cluster has none.
+Nemeses that need a spare node are left out if the cluster has none, those that need proxies on hosts.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def scenario_runs(scenario: str, base: RunOptions) -> Iterator[tuple[str, RunOpt
     """
     for number, part in enumerate(SCENARIOS[scenario], 1):
         seconds = round(max(PART_S_MIN, base.seconds * part.share), 1)
-        nemeses = fitting(part.nemeses, base.nodes)
+        nemeses = fitting(part.nemeses, base.nodes, on_hosts=bool(base.hosts))
         options = base._replace(
             workload=part.workload,
             nemeses=nemeses,

@@ -11,6 +11,9 @@
     wal_dump.py        the content of a node's WAL
     control_client.py  commands to a node on a disk that the harness controls (`holdfast_chaos.node`)
     cluster.py         all of them together
+    host_network.py    network namespaces and a firewall, in place of loopback ports and proxies
+    host_cluster.py    a cluster on such hosts, with TLS
+    releases.py        the program of an earlier commit
 
 This package does not import the server: nodes are started by the name of their module.
 """

@@ -78,6 +78,13 @@ class Admin:
     ) -> None:
         self._addresses = addresses
         self._channels = {} if channels is None else channels
+        self._replaced: list[grpc.aio.Channel] = []
+
+    def secure(self, address: str, credentials: grpc.ChannelCredentials) -> None:
+        """Calls an address with these credentials from now on. Calls under way continue."""
+        if address in self._channels:
+            self._replaced.append(self._channels[address])
+        self._channels[address] = grpc.aio.secure_channel(address, credentials, options=_OPTIONS)
 
     def _stub(self, address: str) -> Any:
         channel = self._channels.get(address)
@@ -205,10 +212,11 @@ class Admin:
         nodes = (await self.call_until_answered("ListNodes", pb.ListNodesRequest())).nodes
         return [node.id for node in nodes if node.address == public_address]
 
-    async def split(self, group: int) -> int:
-        """Splits a shard in the middle; returns the plan."""
-        request = pb.SplitShardRequest(group=group, middle=True)
-        return int((await self.call("SplitShard", request)).plan.id)
+    async def split(self, group: int, key: bytes = b"", timeout_s: float = TIMEOUT_S) -> int:
+        """Splits a shard at a key, or in the middle; returns the plan."""
+        where: dict[str, Any] = {"key": key} if key else {"middle": True}
+        request = pb.SplitShardRequest(group=group, **where)
+        return int((await self.call("SplitShard", request, timeout_s)).plan.id)
 
     async def merge(self, group: int, other: int) -> int:
         """Merges two neighbouring shards; returns the plan."""
@@ -282,7 +290,7 @@ class Admin:
 
     async def close(self) -> None:
         """Closes all channels."""
-        for channel in self._channels.values():
+        for channel in (*self._channels.values(), *self._replaced):
             await channel.close(None)
 
     def __repr__(self) -> str:

@@ -17,8 +17,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from holdfast_chaos.cluster import layout
-from holdfast_chaos.cluster.admin import Admin
+from holdfast_chaos.cluster import layout, releases
+from holdfast_chaos.cluster.admin import CALL_ERRORS, Admin
 from holdfast_chaos.cluster.links import CLIENTS, Links
 from holdfast_chaos.cluster.node_process import NodeProcess
 from holdfast_chaos.cluster.proxies import Proxy
@@ -42,6 +42,7 @@ class Cluster:
         settings: str = "",
         environment: Mapping[str, str] | None = None,
         seed: int = 0,
+        release: str = "",
     ) -> None:
         """Prepares the cluster without starting it.
 
@@ -53,11 +54,13 @@ class Cluster:
             settings: additional top-level lines of the nodes' configuration.
             environment: additional environment variables of the nodes.
             seed: for the jitter of the links.
+            release: the commit whose program the nodes run at first; empty: this checkout.
         """
         self.home = home
         self.frozen: list[int] = []
         self.links = Links()
-        self.specs = layout.node_specs(home, nodes)
+        self.specs = self._node_specs(nodes)
+        self.release = releases.extract(release, home / "release") if release else {}
         self._settings = settings
         self._socket_owners = SocketOwners()
         rng = random.Random(seed)
@@ -67,9 +70,13 @@ class Cluster:
             spec.folder.mkdir(parents=True)
             spec.config.write_text(layout.initial_config(spec, self.specs, splits, settings))
             self.nodes[spec.number] = NodeProcess(spec, program, environment or {})
+            self.nodes[spec.number].release = self.release
             behind = ("127.0.0.1", spec.port)
             self.proxies[spec.number] = Proxy(spec.number, spec.proxy, behind, self.links, self._who, rng)
         self.admin = Admin(self._addresses)
+
+    def _node_specs(self, count: int) -> tuple[layout.NodeSpec, ...]:
+        return layout.node_specs(self.home, count)
 
     def _who(self, port: int, other_port: int) -> int | None:
         pids = {number: node.pid for number, node in self.nodes.items() if node.is_running}
@@ -137,6 +144,22 @@ class Cluster:
             if loop.time() > end:
                 raise TimeoutError("no group has a leader")
             await asyncio.sleep(0.02)
+
+    async def lead_all(self, number: int, within_s: float = 60.0) -> None:
+        """Makes a node the leader of each of its groups, for which it must catch up. Raises TimeoutError."""
+        loop = asyncio.get_running_loop()
+        end, node = loop.time() + within_s, self.nodes[number].id
+        led: set[int] = set()
+        while left := set(await self.admin.groups_on(node)) - led:
+            if loop.time() > end:
+                raise TimeoutError(f"node {number} does not become the leader of the groups {sorted(left)}")
+            for group, leader in (await self.admin.leaders()).items():
+                if leader == node:
+                    led.add(group)
+                elif group in left:
+                    with suppress(*CALL_ERRORS):
+                        await self.admin.transfer(self.number_of(leader), group, node)
+            await asyncio.sleep(0.1)
 
     async def rejoin(self, number: int) -> None:
         """Starts a node whose directory was removed as a new member, as an operator would."""

@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
+from pathlib import Path
 from typing import Any
+
+from holdfast_chaos.cluster.host_network import unix_socket
 
 TIMEOUT_S = 3.0
 
@@ -19,10 +22,12 @@ def name_of(port: int) -> str:
     return f"\0holdfast-chaos/{port}"
 
 
-async def command(port: int, do: str, **facts: Any) -> dict[str, Any]:
-    """Sends a command to the node and returns its answer. Raises NoControlError."""
+async def command(port: int, do: str, namespace: Path | None = None, **facts: Any) -> dict[str, Any]:
+    """Sends a command to the node and returns its answer. namespace: of its host. Raises NoControlError."""
     try:
-        line = await asyncio.to_thread(_asked, port, json.dumps({"do": do, **facts}).encode() + b"\n")
+        line = await asyncio.to_thread(
+            _asked, namespace, port, json.dumps({"do": do, **facts}).encode() + b"\n"
+        )
     except OSError as problem:
         raise NoControlError(f"{do}: {problem!r}") from None
     if not line:
@@ -33,9 +38,9 @@ async def command(port: int, do: str, **facts: Any) -> dict[str, Any]:
     return answer
 
 
-def _asked(port: int, line: bytes) -> bytes:
+def _asked(namespace: Path | None, port: int, line: bytes) -> bytes:
     """Sends one line and returns the answer; blocks. uvloop does not support abstract sockets."""
-    with socket.socket(socket.AF_UNIX) as caller:
+    with unix_socket(namespace) if namespace else socket.socket(socket.AF_UNIX) as caller:
         caller.settimeout(TIMEOUT_S)
         caller.connect(name_of(port))
         caller.sendall(line)

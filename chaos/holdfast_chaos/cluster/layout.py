@@ -29,28 +29,39 @@ assert FIRST_PORT + PORTS + PEERS_ABOVE <= 32_768
 
 
 class NodeSpec(NamedTuple):
-    """Where one node lives. number: used by the harness; the node's id can change (after a wiped disk)."""
+    """Where one node lives. number: used by the harness; the node's id can change (after a wiped disk).
+
+    The harness reaches it at `host`, nodes and clients at `public_host`.
+    """
 
     number: int
     folder: Path
     proxy: int
     port: int
     http: int
+    host: str = "127.0.0.1"
+    public_host: str = "127.0.0.1"
+    listen_host: str = "127.0.0.1"
 
     @property
     def public_address(self) -> str:
-        """The address that peers and clients use: that of the proxy."""
-        return f"127.0.0.1:{self.proxy}"
+        """The address that peers and clients use: that of the proxy, if there is one."""
+        return _joined(self.public_host, self.proxy)
+
+    @property
+    def public_http_address(self) -> str:
+        """The HTTP address in the list of nodes."""
+        return _joined(self.public_host, self.http)
 
     @property
     def address(self) -> str:
         """The address at which the node listens."""
-        return f"127.0.0.1:{self.port}"
+        return _joined(self.host, self.port)
 
     @property
     def http_address(self) -> str:
         """The address of health checks and metrics."""
-        return f"127.0.0.1:{self.http}"
+        return _joined(self.host, self.http)
 
     @property
     def data(self) -> Path:
@@ -114,7 +125,7 @@ def initial_config(spec: NodeSpec, everyone: Sequence[NodeSpec], splits: Sequenc
     """The configuration of an initial node."""
     cuts = ", ".join(f'"{cut}"' for cut in splits)
     table = "".join(
-        f'[[nodes]]\nid = {n.number}\naddress = "{n.public_address}"\nhttp = "{n.http_address}"\n\n'
+        f'[[nodes]]\nid = {n.number}\naddress = "{n.public_address}"\nhttp = "{n.public_http_address}"\n\n'
         for n in everyone
     )
     return (
@@ -129,4 +140,9 @@ def join_config(spec: NodeSpec, by: NodeSpec, settings: str) -> str:
 
 
 def _own(spec: NodeSpec) -> str:
-    return f'data_dir = "{spec.data}"\naddress = "{spec.address}"\nhttp_address = "{spec.http_address}"\n'
+    address, http = (_joined(spec.listen_host, port) for port in (spec.port, spec.http))
+    return f'data_dir = "{spec.data}"\naddress = "{address}"\nhttp_address = "{http}"\n'
+
+
+def _joined(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

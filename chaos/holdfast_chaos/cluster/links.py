@@ -102,16 +102,22 @@ class Links:
         """Cuts these directions."""
         for source, target in pairs:
             self(source, target).change(is_cut=True)
+        self._changed()
 
     def restore(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Restores these directions."""
         for source, target in pairs:
             self(source, target).change(is_cut=False)
+        self._changed()
 
     def heal(self) -> None:
         """Removes all cuts, delays and limits."""
         for link in self:
             link.change(is_cut=False, delay_s=0.0, jitter_s=0.0, bytes_per_s=0)
+        self._changed()
+
+    def _changed(self) -> None:
+        """For a network that applies all cuts at once."""
 
     @property
     def held(self) -> int:

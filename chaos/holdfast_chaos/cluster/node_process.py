@@ -10,13 +10,16 @@ import asyncio
 import os
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Final
 
+from holdfast_chaos.cluster.host_network import launcher
 from holdfast_chaos.cluster.layout import NodeSpec
 
 POLL_S: Final = 0.1
@@ -47,6 +50,9 @@ class NodeProcess:
         id: its id in the cluster; 0: not known yet.
         is_paused: it was stopped by SIGSTOP.
         starts: how often it was started.
+        namespace: the network namespace of its host; None: that of the harness.
+        release: the variables that select an earlier program; empty: that of this checkout.
+        tls: for its HTTP port; None: plaintext.
     """
 
     def __init__(self, spec: NodeSpec, program: tuple[str, ...], environment: Mapping[str, str]) -> None:
@@ -56,8 +62,11 @@ class NodeProcess:
         self.id = spec.number
         self.is_paused = False
         self.starts = 0
+        self.namespace: Path | None = None
+        self.release: Mapping[str, str] = {}
+        self.tls: ssl.SSLContext | None = None
         self._program = program
-        self._environment = {**os.environ, **environment}
+        self.environment = {**os.environ, **environment}
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self, *, init: bool = False, environment: Mapping[str, str] | None = None) -> None:
@@ -66,11 +75,11 @@ class NodeProcess:
         command = [*_BOUND, sys.executable, *self._program, "--config", str(self.spec.config)]
         with self.spec.log.open("ab") as log:
             self._process = subprocess.Popen(
-                [*command, *(["--init"] if init else [])],
+                [*launcher(self.namespace), *command, *(["--init"] if init else [])],
                 stdout=log,
                 stderr=log,
                 stdin=subprocess.DEVNULL,
-                env={**self._environment, **(environment or {})},
+                env={**self.environment, **self.release, **(environment or {})},
                 start_new_session=True,  # Ctrl-C reaches only the harness, which then ends its nodes
             )
         self.is_paused = False
@@ -133,8 +142,11 @@ class NodeProcess:
         """Asks /readyz; blocks. Raises NodeEndedError."""
         if not self.is_running:
             raise NodeEndedError(f"node {self.number} ended with status {self.status}:\n{self.log_tail()}")
+        url = f"{'https' if self.tls else 'http'}://{self.spec.http_address}/readyz"
+        direct = urllib.request.ProxyHandler({})
+        opener = urllib.request.build_opener(direct, urllib.request.HTTPSHandler(context=self.tls))
         try:
-            with urllib.request.urlopen(f"http://{self.spec.http_address}/readyz", timeout=2) as answer:
+            with opener.open(url, timeout=2) as answer:
                 return bool(answer.status == 200)
         except (urllib.error.URLError, OSError):
             return False

@@ -43,7 +43,7 @@ WAL_AGAIN_S: Final = 0.3
 
 
 async def _command(node: NodeProcess, do: str, **facts: Any) -> dict[str, Any]:
-    return await command(node.spec.port, do, **facts)
+    return await command(node.spec.port, do, node.namespace, **facts)
 
 
 async def _healed(node: NodeProcess) -> None:

@@ -20,6 +20,7 @@ from holdfast_chaos.nemesis import (
     pauses,
 )
 from holdfast_chaos.nemesis.fault_context import Nemesis
+from holdfast_chaos.nemesis.maintenance import hosts, upgrades
 
 NEMESES: Final[Mapping[str, Nemesis]] = {
     "kill-one": kills.kill_one,
@@ -67,9 +68,25 @@ NEMESES: Final[Mapping[str, Nemesis]] = {
     "isolate-sender": interrupted_moves.isolate_sender,
     "drain": admin_actions.drain,
     "client-crash": client_crash.client_crash,
+    "rotate-certificate": hosts.rotate_certificate,
+    "replace-ca": hosts.replace_ca,
+    "move-node": hosts.move_node,
+    "upgrade": upgrades.upgrade,
+    "downgrade": upgrades.downgrade,
+    "finalize": upgrades.finalize,
 }
+NEEDS_HOSTS: Final = frozenset({"rotate-certificate", "replace-ca", "move-node"})
+NEEDS_A_RELEASE: Final = frozenset({"upgrade", "downgrade", "finalize"})
+MAINTENANCE: Final = NEEDS_HOSTS | NEEDS_A_RELEASE
+"""These run only if they are named, and never beside another fault."""
+NEEDS_PROXIES: Final = frozenset(
+    {"delay", "reset", "half-open", "late-orders", "late-votes", "kill-receiver", "isolate-sender"}
+)
+"""These hold, slow down or end single streams, which the firewall between hosts cannot do."""
 MOVES_SHARDS: Final = frozenset(
     {
+        "upgrade",
+        "downgrade",
         "reshape",
         "take-back",
         "late-orders",
@@ -87,7 +104,9 @@ REPLICAS: Final = 3
 """Replicas of every shard."""
 NEEDS_A_SPARE: Final = frozenset({"drain", "take-back", "move-placement", "kill-receiver", "isolate-sender"})
 """These need more nodes than a shard has replicas. `take-back` does too: splits are too quick to cancel."""
-FILLS_HISTORY: Final = frozenset({"compaction", "disk-full", "failpoint", "bit-flip-snapshot"})
+FILLS_HISTORY: Final = frozenset(
+    {"compaction", "disk-full", "failpoint", "bit-flip-snapshot", "upgrade", "downgrade"}
+)
 """These write so much that a shard's history may lack changes that watches are compared with."""
 NEEDS_UNSYNCED_DISK: Final = frozenset({"power-loss", "freeze"})
 """These need disks that keep only synced data."""
@@ -105,6 +124,7 @@ NEEDS_CONTROL: Final = NEEDS_UNSYNCED_DISK | frozenset(
 """These send commands to the node's disk or wall clock, so the nodes run as `holdfast_chaos.node`."""
 
 
-def fitting(names: Iterable[str], nodes: int) -> tuple[str, ...]:
+def fitting(names: Iterable[str], nodes: int, *, on_hosts: bool = False) -> tuple[str, ...]:
     """The nemeses that a cluster with this number of nodes supports."""
+    names = (name for name in names if not (on_hosts and name in NEEDS_PROXIES))
     return tuple(name for name in names if nodes > REPLICAS or name not in NEEDS_A_SPARE)

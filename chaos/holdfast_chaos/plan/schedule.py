@@ -74,6 +74,12 @@ KINDS: Final[dict[str, Kind]] = {
         Kind("drain", 2, 6, True),
         Kind("rolling-restart", 2, 6, True),
         Kind("client-crash", 0.1, 1, True),
+        Kind("rotate-certificate", 1, 3, True),
+        Kind("replace-ca", 1, 3, True),
+        Kind("move-node", 1, 3, True),
+        Kind("upgrade", 1, 2, False),
+        Kind("downgrade", 1, 2, False),
+        Kind("finalize", 1, 2, True),
     )
 }
 
@@ -139,3 +145,14 @@ def plan(
         if side_by_side == 1:
             at = max(at, end)
     return tuple(sorted(found, key=lambda fault: fault.begin_s))
+
+
+def in_order(rng: random.Random, nemeses: Sequence[Kind], times: Times) -> tuple[Planned, ...]:
+    """Exactly these faults, one after another, spread over the run. They make a short run longer."""
+    found: list[Planned] = []
+    at = times.lead
+    for kind in nemeses:
+        end = at + rng.uniform(kind.shortest_s, kind.longest_s)
+        found.append(Planned(kind.name, round(at, 3), round(end, 3), rng.getrandbits(32)))
+        at = max(end, at + (times.length - times.lead - times.tail) / len(nemeses))
+    return tuple(found)

@@ -44,10 +44,12 @@ class WorkloadClient:
         groups_are_fixed: bool,
         fresh_number: Callable[[], int],
         hands: int = 1,
+        timeout_s: float = TIMEOUT_S,
         connect: Connect = holdfast.connect,
     ) -> None:
         """slot: the client's fixed number, from 1; fresh_number: returns the number of a new process."""
         self._connect = connect
+        self._timeout_s = timeout_s
         self.slot = slot
         self.numbers = [slot, *(fresh_number() for _ in range(hands - 1))]
         self.crashes = 0
@@ -78,7 +80,7 @@ class WorkloadClient:
     async def open(self, token: bytes | None = None) -> None:
         """Connects. Raises HoldfastError."""
         self._client = await self._connect(
-            self._endpoints, timeout_s=TIMEOUT_S, session=token, name=f"chaos-{self.slot}"
+            self._endpoints, timeout_s=self._timeout_s, session=token, name=f"chaos-{self.slot}"
         )
         self._calls = Calls(self._client, groups_are_fixed=self._groups_are_fixed)
         self._is_open.set()

@@ -17,7 +17,7 @@ import holdfast
 
 from holdfast_chaos.plan.generator import Generator, Request
 from holdfast_chaos.plan.keyspace import PARTS
-from holdfast_chaos.workloads.client import Connect, WorkloadClient
+from holdfast_chaos.workloads.client import TIMEOUT_S, Connect, WorkloadClient
 from holdfast_chaos.workloads.recorder import Recorder
 
 FINAL_ATTEMPTS: Final = 20
@@ -38,6 +38,7 @@ class ClientPool:
         rate: float,
         groups_are_fixed: bool,
         rng: random.Random,
+        timeout_s: float = TIMEOUT_S,
         connect: Connect = holdfast.connect,
     ) -> None:
         """hands: per client; rate: requests per second in total; groups_stand: see `sdk_calls.Calls`."""
@@ -55,6 +56,7 @@ class ClientPool:
                 groups_are_fixed=groups_are_fixed,
                 fresh_number=lambda: next(numbers),
                 hands=hands,
+                timeout_s=timeout_s,
                 connect=connect,
             )
             for slot in range(1, clients + 1)

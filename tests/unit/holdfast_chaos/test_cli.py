@@ -215,3 +215,22 @@ def test_nodes_that_do_not_start_are_reported_with_their_output(tmp_path):
     assert told.exit_code == 3
     assert "ended with status 1" in told.output
     assert "No module named no_such_module" in told.output
+
+
+@pytest.mark.parametrize(
+    ("words", "remedy"),
+    [
+        ("--nemesis move-node", "needs --hosts"),
+        ("--nemesis delay --hosts", "leave out --hosts"),
+        ("--nemesis replace-ca --hosts --side-by-side 2", "leave out --side-by-side"),
+        ("--nemesis upgrade", "needs --release COMMIT and --in-order"),
+        ("--release no-such-commit", "does not have the commit"),
+    ],
+)
+def test_options_that_do_not_fit_are_refused(tmp_path, monkeypatch, words, remedy):
+    """Before anything starts."""
+    monkeypatch.setattr("holdfast_chaos.cluster.host_network.isolate", pytest.fail)
+    told = CliRunner().invoke(root, ["run", "--out", str(tmp_path / "run"), *words.split()])
+
+    assert told.exit_code == 2
+    assert remedy in told.output

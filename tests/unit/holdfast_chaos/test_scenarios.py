@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_chaos.nemesis.registry import NEEDS_A_SPARE, NEMESES
+from holdfast_chaos.nemesis.registry import MAINTENANCE, NEEDS_A_SPARE, NEMESES
 from holdfast_chaos.runner import RunOptions, plan_of
 from holdfast_chaos.scenarios import SCENARIOS, scenario_runs
 
@@ -11,11 +11,11 @@ TEN_MINUTES = RunOptions(seconds=600.0, seed=9)
 
 
 def test_all_has_every_nemesis():
-    """On three nodes, those that need a spare node are left out."""
-    assert {name for part in SCENARIOS["all"] for name in part.nemeses} == set(NEMESES)
+    """Except for maintenance. On three nodes, those that need a spare node are left out."""
+    assert {name for part in SCENARIOS["all"] for name in part.nemeses} == set(NEMESES) - MAINTENANCE
     for nodes, left_out in ((3, NEEDS_A_SPARE), (5, set())):
         run = [options.nemeses for _, options in scenario_runs("all", TEN_MINUTES._replace(nodes=nodes))]
-        assert {name for names in run for name in names} == set(NEMESES) - left_out
+        assert {name for names in run for name in names} == set(NEMESES) - MAINTENANCE - left_out
 
 
 @pytest.mark.parametrize("scenario", sorted(SCENARIOS))

@@ -1,0 +1,27 @@
+"""Calls: no caller saw an error. Only for runs whose header has the setting `no_errors`.
+
+A condition that did not hold is an answer. Every other refusal is a *failed call*, like an unknown outcome,
+and like a write that took effect but whose result was lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_chaos.checkers.latency import is_answered
+from holdfast_chaos.history.operation import Operation
+from holdfast_chaos.verdict import CheckResult, Finding, conclude
+
+
+def check(operations: Sequence[Operation]) -> CheckResult:
+    """Checks that every operation was answered."""
+    failed = [_finding(o) for o in operations if not is_answered(o) or (o.is_ok and o.error)]
+    slowest_ns = max((o.reply.time_ns - o.invoke.time_ns for o in operations if o.reply), default=0)
+    figures = {"calls": len(operations), "failed": len(failed), "slowest_ms": round(slowest_ns / 1e6)}
+    return conclude("calls", violations=failed, figures=figures)
+
+
+def _finding(operation: Operation) -> Finding:
+    invoke, reply = operation.invoke, operation.reply
+    end = f"{reply.type}, {reply.error} at {reply.time_ns / 1e9:.3f} s" if reply else "no reply"
+    return Finding("failed call", f"{invoke.f} at {invoke.time_ns / 1e9:.3f} s: {end}", invoke.key or "")
