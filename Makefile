@@ -40,6 +40,13 @@ sim-planted: setup ## find every planted bug by the simulator (ARGS=--recorded: 
 chaos: setup ## break a real 3-node cluster, every nemesis that has room, in turn: CHAOS_SECONDS=600, SEED=, OUT=a new folder
 	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) --rate-min $(or $(CHAOS_RATE),50) \
 	  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-hosts: setup ## three hosts, TLS, 1000 operations/s: a kill, new certificates, a new CA, a move; no call may fail (root)
+	$(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
+	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --hands 60 \
+	  $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-upgrade: setup ## RELEASE=5b9dee7 to this checkout, back, forward, finalized, under load; no call may fail
+	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),5b9dee7) --nemesis upgrade,downgrade,upgrade,finalize \
+	  --in-order --no-errors --deadline 5 --workload counter --rate 300 $(if $(OUT),--out $(OUT)) $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 15 min (ROWS=put-256,...: a part; ARGS=--help; needs Go)
 	$(PY) -m tests.bench $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
@@ -48,4 +55,5 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 .venv/.ready: pyproject.toml .ci/venv
 	@PYTHON="$(PYTHON)" .ci/venv
 
-.PHONY: help setup run test coverage check lint types format proto docs sim sim-planted chaos bench bench-scale
+.PHONY: help setup run test coverage check lint types format proto docs sim sim-planted chaos chaos-hosts chaos-upgrade \
+  bench bench-scale
