@@ -203,6 +203,7 @@ class NodeParts:
         """Handles a new address of a peer, reported by the peer itself or by a node connected to it."""
         if self._core.addresses.move(node, address):
             log.info("node.peer_moved node=%d address=%s", node, address)
+            self._core.update_addresses()
         self._core.addresses.set_peer_address(node, peer_address)
         self.peers_changed()
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
 import pytest
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node import node_messages
 from holdfast_node.data_directory import DataDirectory
 
-from tests.integration.direct import Node
+from tests.integration.direct import Node, error_of
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified
 from tests.integration.relocation import move, new_places
 
@@ -57,6 +58,30 @@ def test_the_cluster_finds_a_node_at_its_new_address(cluster: ProcessCluster, nu
     other.stop()
     other.start()
     follows(cluster)
+
+
+def test_followers_name_a_moved_leader_by_its_new_address(cluster: ProcessCluster) -> None:
+    """Their replicas were opened when it had the old one."""
+    moved = cluster.nodes[1]
+    moved.stop()
+    move(moved, new_places(cluster, 1))
+    moved.start()
+    follows(cluster)
+
+    def hint(node: Node) -> str:
+        try:
+            for shard in node.placement.GetMap(pb.GetMapRequest(), timeout=5).map.shards:
+                if shard.leader != 1:
+                    node.placement.TransferLeader(
+                        pb.TransferLeaderRequest(group=shard.group, to_node=1), timeout=5
+                    )
+            node.get("k", ask_here=True)
+        except grpc.RpcError as failure:
+            return error_of(failure).leader if failure.trailing_metadata() else ""
+        return ""
+
+    with Node(cluster.nodes[2].address) as follower:
+        eventually(lambda: hint(follower) == moved.address, "the hint has the new address")
 
 
 def test_all_nodes_can_change_their_addresses_together(cluster: ProcessCluster) -> None:

@@ -266,6 +266,12 @@ class NodeCore:
         if self.controller is not None:
             self.controller.receive_report(sender, report)
 
+    def update_addresses(self) -> None:
+        """Tells clients a peer's new address from now on: it may lead before that is published."""
+        self.routing.update_addresses(self.addresses.corrected)
+        for shard in self.local_replicas.shards.values():
+            shard.update_addresses()
+
     def update_metadata(self, metadata: ClusterMetadata) -> None:
         """Applies metadata with a newer epoch; ignores any other."""
         if metadata.map.epoch <= self.epoch:
@@ -276,6 +282,7 @@ class NodeCore:
         self.namespaces = {space.name: space for space in metadata.namespaces}
         self.level = max(self.level, metadata.level)  # a deposed placement leader sends old metadata
         for shard in self.local_replicas.shards.values():
+            shard.update_addresses()
             shard.want_level(metadata.level)
             shard.want_policy(self.policy_of(shard.entry.namespace))
             space = self.namespaces.get(shard.entry.namespace)

@@ -13,7 +13,7 @@ receives nothing until they agree.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -89,6 +89,11 @@ class Routing(Generic[H]):
         if shard_map.epoch > self._published.epoch:
             self._published = shard_map
             self._overlay()
+
+    def update_addresses(self, corrected: Callable[[ShardMap], ShardMap]) -> None:
+        """Applies addresses that are not published yet."""
+        self._published = corrected(self._published)
+        self._overlay()
 
     def learn(self, entries: Iterable[MapEntry]) -> None:
         """Adds entries of local replicas and of the targets of a Seal that was applied here.

@@ -87,7 +87,7 @@ class CircuitBreaker:
 
     def __init__(self, group: RaftGroup, entry: MapEntry, clock: Clock) -> None:
         self._group = group
-        self._entry = entry
+        self.entry = entry
         self._clock = clock
         self._open_since: float | None = None
         # The number of leader changes when it opened. If it differs later, this is another loss of the
@@ -107,9 +107,9 @@ class CircuitBreaker:
         elif now - self._open_since > NO_QUORUM_AFTER:
             return error(
                 Reason.NO_QUORUM,
-                f"this replica knows no leader of group {self._entry.group} that a majority confirms",
+                f"this replica knows no leader of group {self.entry.group} that a majority confirms",
             )
-        return not_leader(self._entry, group.leader)
+        return not_leader(self.entry, group.leader)
 
     def close(self) -> None:
         """Call when a majority has just answered."""

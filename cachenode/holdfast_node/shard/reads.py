@@ -255,7 +255,7 @@ class Reads:
                 self._ready(read)
 
     def _fail(self, batch: list[Read], problem: RaftError) -> None:
-        why = from_raft(problem, self._entry, read=True)
+        why = from_raft(problem, self._shard.entry, read=True)
         for read in batch:
             self.refuse(read, why)
 
@@ -278,7 +278,7 @@ class Reads:
             elif isinstance(problem, DeadlinePassed):
                 self.refuse(read, self._lagging(needed))
             else:
-                self.refuse(read, from_raft(problem, self._entry, read=True))
+                self.refuse(read, from_raft(problem, self._shard.entry, read=True))
 
         self._group.wait_applied(needed, patience, applied)
 

@@ -162,7 +162,7 @@ class Shard:
         """Connects the shard to its group, in the same synchronous call that created the group."""
         self.group = group
         self.driver = driver
-        circuit = CircuitBreaker(group, self.entry, self.clock)
+        circuit = self._circuit = CircuitBreaker(group, self.entry, self.clock)
         self._leader_tasks = LeaderTasks(self, self._policy)
         self._writes = Writes(self, circuit, self._leader_tasks.next_stamp_ms)
         self._reads = Reads(self, circuit, self._leader_tasks.note_reads)
@@ -193,6 +193,12 @@ class Shard:
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed; see `__init__`."""
         self._leader_tasks.want_policy(policy)
+
+    def update_addresses(self) -> None:
+        """Takes the present addresses of its replicas, by which errors name the leader."""
+        self.entry = self.entry._replace(replicas=self._replicas_of([r.node for r in self.entry.replicas]))
+        if self._is_bound:
+            self._circuit.entry = self.entry
 
     def want_level(self, level: int) -> None:
         """Sets `cluster_level`."""

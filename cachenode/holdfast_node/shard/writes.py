@@ -279,7 +279,7 @@ class Writes:
         if self._queue:  # it may have waited for this entry, see `_is_slow`
             self._shard.request_turn()
         if isinstance(outcome, RaftError):
-            why = from_raft(outcome, self._entry)
+            why = from_raft(outcome, self._shard.entry)
             for part in parts:
                 self._failed(part, why)
             return
