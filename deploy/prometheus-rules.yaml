@@ -124,3 +124,17 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} accepts plaintext from other machines"
           action: "Anyone who reaches it can read and change everything. Move the cluster to TLS."
+      - alert: HoldfastRightsStale
+        expr: holdfast_auth_stale == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Revocations do not reach node {{ $labels.instance }} of cluster {{ $labels.cluster }}"
+          action: "It does not hear the placement leader: run holdfast cluster health."
+      - alert: HoldfastAuditFailing
+        expr: holdfast_audit_failing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot write its audit log"
+          action: "/readyz names the cause. Do not restart the node: records wait in its memory."

@@ -111,6 +111,7 @@ def _parser() -> argparse.ArgumentParser:
         parser.add_argument(f"--{name.replace('_', '-')}", help=text)
     parser.add_argument("--weight", type=int, help="relative share of data and leaders of a joining node")
     parser.add_argument("--insecure", action="store_true", default=None, help="permit plaintext off loopback")
+    parser.add_argument("--restore", action="store_true", default=None, help="as --init, for a restore")
     for name in ("ca", "cert", "key"):
         parser.add_argument(f"--tls-{name}", dest=f"tls.{name}_file", metavar="FILE", help=f"tls.{name}_file")
     return parser

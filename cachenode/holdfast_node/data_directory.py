@@ -4,6 +4,8 @@
     node.json        cluster, node, incarnation, the initial shards, whether their replicas were created;
                      the format, which is the stored feature level + 1
     members.json     the incarnation of each other node, as first met
+    access.table     this node's copy of users, roles and tokens
+    admin.sock       with TLS: whoever connects to it is an administrator
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint
 
@@ -42,6 +44,7 @@ NODE = "node.json"
 MEMBERS = "members.json"
 METADATA = "cluster.news"
 CONFIGURED = "configured.json"
+ACCESS = "access.table"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
 _TEMPORARY = ".new"
@@ -177,6 +180,17 @@ class DataDirectory:
     def save_metadata(self, metadata: bytes) -> None:
         """Stores the cluster metadata. Not synced, as it is a hint."""
         self._replace_hint(METADATA, metadata)
+
+    def saved_access(self) -> bytes | None:
+        """What `save_access` wrote last; None: nothing yet."""
+        try:
+            return (self.path / ACCESS).read_bytes()
+        except FileNotFoundError:
+            return None
+
+    def save_access(self, table: bytes) -> None:
+        """Stores the access table durably. Raises OSError. May run in a thread."""
+        _replace_durably(self.path / ACCESS, table)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
@@ -436,12 +450,15 @@ def _read(file: Path) -> dict[str, Any] | None:
 
 
 def _write_durably(file: Path, document: dict[str, Any]) -> None:
+    _replace_durably(file, json.dumps(document, indent=1).encode() + b"\n")
+
+
+def _replace_durably(file: Path, data: bytes) -> None:
     temporary = file.with_name(file.name + _TEMPORARY)
     try:
         temporary.touch(mode=0o600)
-        with temporary.open("w", encoding="utf-8") as out:
-            json.dump(document, out, indent=1)
-            out.write("\n")
+        with temporary.open("wb") as out:
+            out.write(data)
             out.flush()
             os.fsync(out.fileno())
     except OSError:

@@ -21,10 +21,12 @@ FEATURES: Final = {
         "nodes can exchange their addresses",
         "nodes can join with a peer port of their choice",
     ),
+    2: ("users, roles and API tokens", "authors of changes", "restoring backups"),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
 LEVEL_MAX: Final = max(FEATURES)
+ACCESS_LEVEL: Final = 2
 
 
 def known(level: int) -> int:

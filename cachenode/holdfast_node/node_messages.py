@@ -2,6 +2,7 @@
 
 - Reports: from every node to the nodes of the placement group.
 - Orders and cluster metadata: from the placement leader to every node.
+- Polls for the access table, and their answers.
 
 Delivery is not guaranteed, and need not be: the sender repeats a message until it takes effect.
 
@@ -12,7 +13,7 @@ Source: proto/holdfast_node/v1/node_messages.proto.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
@@ -193,6 +194,21 @@ class ClusterMetadata(NamedTuple):
     incarnation: int = 0
 
 
+class AccessPoll(NamedTuple):
+    """The version of the access table that a node uses, and the one on its disk."""
+
+    version: int
+    stored: int
+
+
+class AccessUpdate(NamedTuple):
+    """The rows of the access table that changed after version `base`; 0: all rows."""
+
+    base: int
+    version: int
+    rows: Mapping[str, bytes]
+
+
 Order = (
     SealOrder
     | AbortOrder
@@ -205,7 +221,7 @@ Order = (
     | CreateOrder
     | StoreLevelOrder
 )
-NodeMessage = Report | Order | ClusterMetadata
+NodeMessage = Report | Order | ClusterMetadata | AccessPoll | AccessUpdate
 
 
 class ReplicaDescriptor(NamedTuple):
@@ -261,6 +277,10 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             incarnation=message.incarnation,
         )
         return pb.NodeMessage(cluster_metadata=metadata)
+    if isinstance(message, AccessPoll):
+        return pb.NodeMessage(access_poll=pb.AccessPoll(**message._asdict()))
+    if isinstance(message, AccessUpdate):
+        return pb.NodeMessage(access_update=pb.AccessUpdate(**message._asdict()))
     return pb.NodeMessage(order=_order(message))
 
 
@@ -316,6 +336,11 @@ def decode(data: bytes) -> NodeMessage:
             return _read_report(envelope.report)
         if kind == "order":
             return _read_order(envelope.order)
+        if kind == "access_poll":
+            return AccessPoll(envelope.access_poll.version, envelope.access_poll.stored)
+        if kind == "access_update":
+            update = envelope.access_update
+            return AccessUpdate(update.base, update.version, dict(update.rows))
         if kind == "cluster_metadata":
             return _read_metadata(envelope.cluster_metadata)
     except (WireError, ValueError) as problem:

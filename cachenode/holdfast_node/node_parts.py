@@ -8,6 +8,7 @@ import logging
 import os
 import random
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from grpc_health.v1 import health_pb2
 from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
@@ -26,6 +27,8 @@ from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import Wal
 
 from holdfast_node import heap_trim, node_messages
+from holdfast_node.access.audit import AuditLog
+from holdfast_node.access.gate import Gate
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.data_directory import (
@@ -44,13 +47,19 @@ from holdfast_node.network.http import HttpServer, Page
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.node import addresses as address_book
 from holdfast_node.node import initial_cluster, outdated_copy
+from holdfast_node.node.access_sync import AccessSync, stored_table
 from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_stats import NodeStats
 from holdfast_node.rpc import convert, reflection
+from holdfast_node.rpc.access import pages
+from holdfast_node.rpc.access.callers import NodeProofs
+from holdfast_node.rpc.backup.service import BackupService
 from holdfast_node.rpc.cache_service import CacheService
 from holdfast_node.rpc.forward import Forwarder
 from holdfast_node.rpc.interceptors import Guard
+from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
+from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.moved_nodes import AddressUpdates
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.rpc.service_context import ServiceContext
@@ -60,6 +69,8 @@ from holdfast_node.shard.watcher import WatchBudget
 
 log = logging.getLogger(__name__)
 
+AUDIT_S = 5.0
+"""At shutdown: how long to wait for the last audit records."""
 TRANSFER_S = 1.0
 """At shutdown: how long to wait for transfers of leadership."""
 
@@ -116,7 +127,10 @@ class NodeParts:
             levels=directory,
         )
         self._follow_moves(moves)
-        self._node = NodeStats(config, installed_version(), self._driver, self._transport, self._core, tls)
+        self._open_gate()
+        self._node = NodeStats(
+            config, installed_version(), self._driver, self._transport, self._core, tls, self._gate
+        )
         self._metrics = Metrics(self._traffic, self._node)
         self._served = ServiceContext(
             cluster_id=config.cluster_id,
@@ -129,8 +143,37 @@ class NodeParts:
             is_connected=self._driver.is_connected,
             feature_level=directory.active_level,
             incarnation=directory.cluster_incarnation,
+            gate=self._gate,
+            node_proofs=NodeProofs(self._is_proof_of_node, tls.names_a_node if tls else lambda _: False),
         )
         self._cache = CacheService(self._served, self._forwarder)
+
+    def _open_gate(self) -> None:
+        """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
+        audit = AuditLog(self.config.audit, self.config.node)
+        self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
+        self._stack.callback(audit.close)
+        self._gate = Gate(stored_table(self._directory), audit)
+        self._access_sync = AccessSync(self._core, self._gate, self._directory)
+        self._gate.listeners.add(self._check_tls)
+        self._check_tls()
+        if self.displaced is not None:
+            raise self.displaced
+        if not self.config.open_metrics:
+            self._http.refusal = partial(pages.refusal, self._gate)
+
+    def _check_tls(self) -> None:
+        """Ends this process if rights are on and it takes plaintext, in which anybody could be a node."""
+        if self._gate.enabled and self.config.tls_mode != "require":
+            self.displaced = DirectoryRefusedError(
+                'the cluster has rights, which need TLS with tls.mode "require" on every node: set it, or run'
+                " `holdfast auth disable` while this node runs with it"
+            )
+            self._stopping.set()
+
+    def _is_proof_of_node(self, proof: bytes) -> bool:
+        hellos = (self._transport.last_hello(node.id) for node in self._core.addresses.nodes())
+        return proof == self._forwarder.proof or any(hello and hello.call_proof == proof for hello in hellos)
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -193,6 +236,7 @@ class NodeParts:
             peer_address=peer_address(config.advertise, config.advertised_peer_port),
             program_level=LEVEL_MAX,
             tls=config.tls_mode,
+            call_proof=self._forwarder.proof,
             insecure=bool(config.exposed()),
         )
         return TcpTransport(hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls)
@@ -288,6 +332,7 @@ class NodeParts:
         self._show_pages()
         self._health = health.HealthReporter(self._health_service, self._node.health, _STATUSES)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
+        background += [self._access_sync.run(), self._access_sync.keep_stored()]
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         for work in background:
@@ -298,12 +343,16 @@ class NodeParts:
 
     async def serve(self) -> None:
         """Opens the gRPC port. This is the last step, so every client that connects is served."""
-        server = grpc_port.server(self.config, Guard(self._traffic))
+        server = grpc_port.server(self.config, Guard(self._served, self.config))
+        leader = LeaderCalls(self._served, self._core, self._forwarder)
+        access = AccessWriter(leader, self._access_sync, self._node.nodes)
         server.add_generic_rpc_handlers(
             (
                 self._cache.handler(),
                 WatchService(self._served).handler(),
                 PlacementService(self._served, self._node, self._core, self._forwarder).handler(),
+                AccessService(self._served, access).handler(),
+                BackupService(self._served, self._core, access).handler(),
                 *reflection.handlers(),
             )
         )

@@ -20,6 +20,7 @@ from holdfast_raft.node.driver import Driver
 from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
+from holdfast_node.access.gate import Gate
 from holdfast_node.config import Config
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
@@ -52,8 +53,10 @@ class NodeStats:
         peers: Peers,
         core: NodeCore,
         tls: NodeCertificates | None,
+        gate: Gate,
     ) -> None:
         self._tls = tls
+        self._gate = gate
         self._is_insecure = bool(config.exposed())
         self._config = config
         self._version = version
@@ -148,7 +151,11 @@ class NodeStats:
             self.closing,
             self._is_in_cluster(),
             self._driver.disk_shortage(),
-            (*([INSECURE] if self._is_insecure else ()), *(self._tls.warnings() if self._tls else ())),
+            (
+                *([INSECURE] if self._is_insecure else ()),
+                *(self._tls.warnings() if self._tls else ()),
+                *self._gate.warnings(),
+            ),
         )
 
     def _is_in_cluster(self) -> bool:
@@ -191,10 +198,15 @@ class NodeStats:
             "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
             "feature_level": self._core.level,
             "insecure": float(self._is_insecure),
+            "auth_enabled": float(self._gate.enabled),
+            "auth_stale": float(self._gate.is_stale),
         }
         if self._tls is not None:
             figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
             figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))
+        if self._gate.audit is not None:
+            figures["audit_failing"] = float(bool(self._gate.audit.problem))
+            figures["audit_dropped_records"] = self._gate.audit.dropped
         return figures
 
     def peers(self) -> Mapping[int, bool]:

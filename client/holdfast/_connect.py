@@ -15,8 +15,9 @@ from holdfast._process import green_threads
 from holdfast._protocol.argument_types import invalid, text, wrong_type
 from holdfast._session.channels import Channels
 from holdfast._session.session import Session
+from holdfast._tls.api_token import ApiToken
 from holdfast._tls.credentials import CredentialFiles, Credentials, CredentialsError
-from holdfast._tls.settings import Tls, from_environment
+from holdfast._tls.settings import Tls, from_environment, token_from_environment
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.client import Client
 from holdfast.errors import InvalidTypeError, Reason, TlsError
@@ -32,6 +33,7 @@ _AWAITED: Final = (
 # A name, an IPv4 address, or an IPv6 address in brackets.
 _HOST: Final = re.compile(r"[^\s\x00-\x1f\x7f:/@?#\[\],]+|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]")
 _BARE_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F:.]+")
+_UNIX_BYTES_MAX: Final = len("unix:") + 107
 _TLS_SCHEMES: Final = ("https", "grpcs")
 # Address schemes that gRPC resolves itself.
 _RESOLVER: Final = re.compile(r"dns:(?://[^/]*/)?|ipv[46]:")
@@ -85,6 +87,7 @@ def connect(
     session: bytes | None = None,
     name: str = "",
     tls: Tls | bool | None = None,
+    api_token: str | os.PathLike[str] | None = None,
 ) -> Connecting:
     """Connects to a cluster and returns a `Client`.
 
@@ -106,14 +109,18 @@ def connect(
         tls: the certificate files. True: TLS with the system's CAs and no certificate; False: no TLS.
             Default: the environment variables HOLDFAST_TLS_CA, _CERT, _KEY and _SERVER_NAME; without them,
             TLS is used only if an endpoint is written https://HOST:PORT.
+        api_token: the token of a user, or the `Path` of a file with it, which may be replaced at any time.
+            It is only sent over TLS. Default: HOLDFAST_TOKEN or HOLDFAST_TOKEN_FILE; without a token, the
+            client is the user that its certificate names.
 
     Raises:
         DeadlineError: no node answered in time. The message has the last connection failure.
         InvalidError: an argument is wrong.
+        UnauthenticatedError: the cluster has rights, and does not know this client.
         TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
         RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
     """
-    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls)
+    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls, api_token)
     make.__qualname__ = "holdfast.connect"  # type: ignore[attr-defined]  # for "... was never awaited"
     return Connecting(make)
 
@@ -126,12 +133,14 @@ async def _connect(
     token: bytes | None,
     name: str,
     tls: Tls | bool | None,
+    api_token: str | os.PathLike[str] | None,
 ) -> Client:
     green_threads.check_threads()
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
     credentials = find_credentials(tls, endpoints or os.environ.get(VARIABLE, ""))
-    session = Session(text(name, "name"), channels=Channels(credentials))
+    channels = Channels(credentials, find_token(api_token, has_tls=credentials is not None))
+    session = Session(text(name, "name"), channels=channels)
     try:
         client = Client(
             session, WatchSubscriptions(session), namespace=namespace, level=level, timeout_s=timeout_s
@@ -181,6 +190,15 @@ def find_credentials(
         raise TlsError(Reason.INVALID, f"{field}: {problem}", field=field) from None
 
 
+def find_token(given: str | os.PathLike[str] | None, *, has_tls: bool) -> ApiToken:
+    """The token to send. Raises InvalidError."""
+    if given is None:
+        given = token_from_environment() if has_tls else ""
+    if given and not has_tls:
+        raise invalid("api_token", "is only sent over TLS: give the CA file too")
+    return ApiToken(given)
+
+
 def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -> tuple[str, ...]:
     """Parses one or more HOST:PORT, also written with http:// or https://. Raises InvalidError.
 
@@ -198,6 +216,12 @@ def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -
 
 def _address(written: str, source: str) -> str:
     """Converts one endpoint to the address that gRPC expects."""
+    if written.startswith("unix:"):  # the socket in a node's data directory
+        if len(os.fsencode(written)) > _UNIX_BYTES_MAX:
+            raise invalid(
+                source, "the path of the socket is too long: go to its folder and write unix:admin.sock"
+            )
+        return written
     scheme, mark, rest = written.partition("://")
     is_url = mark and scheme.lower() in {"http", "grpc", *_TLS_SCHEMES}
     address = rest.removesuffix("/") if is_url else written

@@ -92,8 +92,7 @@ class WatchSubscriptions:
         shards = self._session.map.overlapping(watch.namespace, keys)
         if not shards:
             if attempts >= UNKNOWN_NAMESPACE_ATTEMPTS:
-                message = f"the cluster has no namespace {watch.namespace!r}"
-                watch.fail(error(Reason.UNKNOWN_NAMESPACE, message, field="namespace"))
+                watch.fail(self._session.router.missing(watch.namespace))
                 return
             self._session.refresh_map()
             after = retry.backoff_ms(attempts + 5, 1.0) / 1000
@@ -161,8 +160,11 @@ class WatchSubscriptions:
             part.attempts = part.tried = 0
             watch.feed(part, wire.watch_events(response), point, caught_up=response.caught_up)
         if response.HasField("cancelled"):
+            failure = wire.failure(response.cancelled)
+            if failure.reason is Reason.UNAUTHENTICATED and stream.end_if_token_changed():
+                return
             stream.remove(part)
-            self._cancelled(part, watch, wire.failure(response.cancelled))
+            self._cancelled(part, watch, failure)
         elif watch.is_full(part):
             part.paused = True
             stream.cancel(part)
@@ -322,6 +324,13 @@ class WatchStream:
         number = self.remove(part)
         if number:
             self._requests.put_nowait(wire.watch_cancel(number))
+
+    def end_if_token_changed(self) -> bool:
+        """Ends the stream if there is a newer API token. Its parts are then subscribed with that one."""
+        has_changed = self._session.channels.has_newer_token(self._address, wire.WATCH)
+        if has_changed and self._rpc is not None:
+            self._rpc.cancel()
+        return has_changed
 
     def remove(self, part: WatchPart) -> int:
         """Removes a part. Returns the number of its subscription; 0 if it was not on this stream."""

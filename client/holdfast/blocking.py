@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import os
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
@@ -314,6 +315,7 @@ def connect_blocking(
     session: bytes | None = None,
     name: str = "",
     tls: Tls | bool | None = None,
+    api_token: str | os.PathLike[str] | None = None,
 ) -> BlockingClient:
     """Connects to a cluster, for programs without an event loop.
 
@@ -335,6 +337,7 @@ def connect_blocking(
             session=session,
             name=name,
             tls=tls,
+            api_token=api_token,
         )
 
     try:

@@ -3,8 +3,11 @@
     HoldfastError              has .reason, .outcome and details such as .retry_after_ms
     ├── RefusedError           the operation had no effect and never will: it is safe to try again
     │   ├── InvalidError       an argument is outside its bounds; .field names it
+    │   │   ├── TlsError       a certificate file or the handshake is wrong
     │   │   └── InvalidTypeError   an argument has the wrong type; also a TypeError
     │   ├── ConditionFailedError   a condition did not hold; .revision is the key's current revision
+    │   ├── UnauthenticatedError   the API token is missing, unknown, expired or revoked
+    │   ├── PermissionDeniedError  the user lacks the right
     │   ├── DeadlineError      no answer in time; also a TimeoutError
     │   ├── UnavailableError   no node can serve the key now; also a ConnectionError
     │   │   └── NoQuorumError  the shard has lost its majority
@@ -70,6 +73,8 @@ class Reason(IntEnum):
     COMPACTED = 20
     INTERNAL = 21
     LEADERSHIP_LOST = 22
+    UNAUTHENTICATED = 23
+    PERMISSION_DENIED = 24
 
 
 class HoldfastError(Exception):
@@ -197,6 +202,14 @@ class OutOfSpaceError(RefusedError):
     """
 
 
+class UnauthenticatedError(RefusedError):
+    """The client has no valid API token, and no certificate of a user."""
+
+
+class PermissionDeniedError(RefusedError):
+    """No role of the user permits this."""
+
+
 class UnknownOutcomeError(HoldfastError):
     """The write may have taken effect or not. Read the key before you repeat the write."""
 
@@ -230,6 +243,8 @@ _BY_REASON: dict[Reason, type[HoldfastError]] = {
     Reason.STOPPED: UnavailableError,
     Reason.DEADLINE: DeadlineError,
     Reason.BUSY: BusyError,
+    Reason.UNAUTHENTICATED: UnauthenticatedError,
+    Reason.PERMISSION_DENIED: PermissionDeniedError,
     Reason.OUT_OF_SPACE: OutOfSpaceError,
     Reason.PREVIOUS_NOT_KEPT: PreviousNotKeptError,
 }

@@ -53,10 +53,11 @@ class NodeProcess:
         self._cluster = cluster
         self.tls: holdfast.Tls | None = None  # with which the tests reach it
 
-    def channel(self) -> grpc.Channel:
-        if self.tls is None:
+    def channel(self, tls: holdfast.Tls | None = None) -> grpc.Channel:
+        tls = tls or self.tls
+        if tls is None:
             return grpc.insecure_channel(self.address)
-        files = (Path(file).read_bytes() for file in (self.tls.ca, self.tls.key, self.tls.cert))
+        files = (Path(file).read_bytes() for file in (tls.ca, tls.key, tls.cert))
         return grpc.secure_channel(self.address, grpc.ssl_channel_credentials(*files))
 
     def start(self, *, init: bool = False) -> None:
@@ -127,12 +128,13 @@ class NodeProcess:
             answer: placement_pb2.ListReplicasResponse = stub.ListReplicas(request(digests=wanted), timeout=5)
             return answer
 
-    def ask(self, path: str) -> tuple[int, str]:
+    def ask(self, path: str, token: str = "") -> tuple[int, str]:
         """Sends a GET to the node's HTTP port. Returns status and body."""
         context = self.tls and ssl.create_default_context(cafile=self.tls.ca)
         url = f"{'https' if self.tls else 'http'}://{self.http}{path}"
+        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
         try:
-            with urllib.request.urlopen(url, timeout=5, context=context) as answer:
+            with urllib.request.urlopen(request, timeout=5, context=context) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as refusal:
             with refusal:

@@ -35,6 +35,8 @@ tests:
       - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "1296000x120"}
       - {series: 'holdfast_tls_reload_failed{cluster="blue", instance="n1"}', values: "0x116 1x3"}
       - {series: 'holdfast_insecure{cluster="blue", instance="n1"}', values: "0x80 1x39"}
+      - {series: 'holdfast_auth_stale{cluster="blue", instance="n1"}', values: "0x118 1x1"}
+      - {series: 'holdfast_audit_failing{cluster="blue", instance="n1"}', values: "0x120"}
       # Many stalls, none above 0.5 s.
       - {series: 'holdfast_loop_stall_seconds_count{cluster="blue", instance="n1"}', values: "0+5x120"}
       - {series: 'holdfast_loop_stall_seconds_bucket{cluster="blue", instance="n1", le="0.5"}', values: "0+5x120"}
@@ -134,6 +136,8 @@ tests:
       - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n3"}', values: "300x20 stale"}
       - {series: 'holdfast_tls_reload_failed{cluster="blue", instance="n1"}', values: "1x80"}
       - {series: 'holdfast_insecure{cluster="blue", instance="n4"}', values: "1x80"}
+      - {series: 'holdfast_auth_stale{cluster="blue", instance="n2"}', values: "1x80"}
+      - {series: 'holdfast_audit_failing{cluster="blue", instance="n2"}', values: "1x80"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 20m
@@ -142,4 +146,6 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n3"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastCertificateReloadFailed", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastRightsStale", alertstate="firing", severity="warning", cluster="blue", instance="n2"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastAuditFailing", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastInsecure", alertstate="firing", severity="warning", cluster="blue", instance="n4"}', value: 1}

@@ -18,9 +18,9 @@ import re
 from collections.abc import Callable
 
 from holdfast.errors import Reason
-from holdfast.keys import KeyRange
+from holdfast.keys import KeyRange, prefix_end
 from holdfast.types import Item
-from holdfast.units import is_among
+from holdfast.units import HASH_BYTES, is_among
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD, counted_bytes
@@ -319,7 +319,7 @@ def scan(
     for visited, (key, record) in enumerate(space.buckets.items(start, end)):
         # Keys that are not returned count too, so that the cost of a page is bounded.
         if len(items) >= items_max or size >= bytes_max or visited >= limits.SCAN_VISITS_MAX:
-            return Page(tuple(items), key)
+            return Page(tuple(items), key if among is None else _next_among(key, among, end))
         if among is not None and not is_among(key, among):
             continue
         _, revision, deadline_ms = _unpack(record)
@@ -329,3 +329,10 @@ def scan(
         size += len(value)
         items.append(Item(key, value, revision, max(deadline_ms - stamp_ms, 1) if deadline_ms else 0))
     return Page(tuple(items), b"")
+
+
+def _next_among(place: bytes, among: KeyRange, end: bytes) -> bytes:
+    """Where the next page starts. It names no key outside of `among`, which the caller may not read."""
+    unit, key = place[:HASH_BYTES], place[HASH_BYTES:]
+    found = unit + max(key, among.start) if key < among.start or key in among else prefix_end(unit)
+    return b"" if end and found >= end else found

@@ -31,7 +31,7 @@ from typing import NamedTuple, cast
 from holdfast.errors import Reason
 
 from holdfast_node import limits
-from holdfast_node.cache import handover, operations, plain_puts
+from holdfast_node.cache import handover, operations, plain_puts, restore
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Entry, Run
@@ -40,6 +40,7 @@ from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
+from holdfast_node.cache.keyspace.inherited_events import Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.overwrite import overwrites
@@ -229,6 +230,9 @@ class State:
             results = [self._apply_run(run, ops) for run, ops in zip(opened.runs, parts, strict=True)]
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)
+        elif opened.restored is not None:
+            restore.apply(space, opened.restored)
+            results = [[OpResult(number=self.key_count)]]
         else:
             self._apply_own(opened)
             results = []
@@ -281,6 +285,11 @@ class State:
 
     def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | PlainPuts) -> list[OpResult]:
         stamp_ms = self._space.stamp_ms
+        if run.author:
+            first = len(self._space.history.events)
+            unsigned = self._apply_run(run._replace(author=""), ops)
+            self._space.history.sign(first, (run.author, stamp_ms))
+            return unsigned
         if isinstance(ops, PlainPuts):
             until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
@@ -362,6 +371,11 @@ class State:
     def events_after(self, revision: int) -> list[Event]:
         """The events of later revisions. Raises CompactedError if some are no longer kept."""
         return self._space.history.after(revision)
+
+    def history(self) -> list[Piece]:
+        """All events that are kept, at this moment. Those of each key are in their order."""
+        own, *closed = self._space.history.pieces()
+        return [piece for line in (*closed, own) for piece in line]
 
     def resume(self, group: int, revision: int, own_group: int) -> int | RemainingEvents:
         """Where a watch at (group, revision) continues. This is the state of group `own_group`.

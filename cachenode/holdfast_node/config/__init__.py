@@ -16,6 +16,7 @@ from holdfast_node.config.first_map import REPLICAS_PER_SHARD, first_map, placem
 from holdfast_node.config.node_config import (
     NODES_MAX,
     SHARDS_MAX,
+    AuditConfig,
     Config,
     NamespaceConfig,
     NodeEntry,
@@ -30,6 +31,7 @@ __all__ = [
     "REPLICAS_PER_SHARD",
     "SETTINGS",
     "SHARDS_MAX",
+    "AuditConfig",
     "Config",
     "ConfigError",
     "NamespaceConfig",

@@ -11,7 +11,7 @@ import binascii
 import itertools
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,7 @@ from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
 from holdfast_node.config.problems import ConfigError, Problems
 from holdfast_node.config.settings import settings_of
 from holdfast_node.config.values import checked
+from holdfast_node.feature_levels import ACCESS_LEVEL
 
 NODES_MAX = 64
 SHARDS_MAX = 1024
@@ -73,6 +74,17 @@ class TlsConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class AuditConfig:
+    """The table [audit]. always: administrative calls are recorded also while rights are off."""
+
+    file: Path
+    always: bool
+    when_full: str
+    file_bytes_max: int
+    files_max: int
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     """The validated configuration of a node. Create it with `load` or `from_mapping`."""
 
@@ -91,6 +103,12 @@ class Config:
     initial_level: int
     connections_max: int
     tls: TlsConfig | None
+    restore: bool
+    join_token: str = field(repr=False)
+    open_metrics: bool
+    open_health: bool
+    open_reflection: bool
+    audit: AuditConfig
     log_level: str
     log_format: str
     election_min_ms: int
@@ -133,7 +151,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
     top = _values("", "", {name: raw[name] for name in raw if name not in (*TABLES, *LISTS)}, problems)
     raft = _table(raw, "raft", problems)
     wal = _table(raw, "wal", problems)
-    tls = _table(raw, "tls", problems)
+    tls, auth, audit = (_table(raw, name, problems) for name in ("tls", "auth", "audit"))
     nodes = [NodeEntry(**row) for row in _rows(raw, "nodes", problems) if len(row) == _FIELDS["nodes"]]
     namespaces = _namespaces(_rows(raw, "namespaces", problems), problems)
     for key in ("cluster_id", "node"):
@@ -160,7 +178,11 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         http_address=top["http_address"] or own.http,
         zone=top["zone"] or own.zone,
         data_dir=Path(top["data_dir"]).expanduser(),
-        init=top["init"],
+        init=top["init"] or top["restore"],
+        restore=top["restore"],
+        join_token=top["join_token"],
+        **auth,
+        audit=_audit(audit, top["data_dir"]),
         initial_level=top["initial_level"],
         connections_max=top["connections_max"],
         tls=_tls(tls, problems) if raw.get("tls") else None,
@@ -224,6 +246,11 @@ def _tls(values: dict[str, Any], problems: Problems) -> TlsConfig:
             problems.add(ConfigError(f"tls.{name}", "is required for TLS; `holdfast certs` makes the files"))
     names = tuple(name.strip() for name in values.pop("node_names").split(","))
     return TlsConfig(node_names=names, **values)
+
+
+def _audit(values: dict[str, Any], data_dir: str) -> AuditConfig:
+    file = values.pop("file")
+    return AuditConfig(Path(file or Path(data_dir, "audit.jsonl")).expanduser(), bool(file), **values)
 
 
 def _namespaces(rows: list[dict[str, Any]], problems: Problems) -> tuple[NamespaceConfig, ...]:
@@ -340,6 +367,11 @@ def _check_whole(config: Config, problems: Problems) -> None:
             raise ConfigError("peer_port", f"{config.peer_port} is also the gRPC port")
     with problems:
         _check_timing(config)
+    with problems:
+        if config.restore and (config.join or config.initial_level < ACCESS_LEVEL):
+            raise ConfigError(
+                "restore", "is for the first nodes of a cluster, without `join` and `initial_level`"
+            )
     with problems:
         if config.wal_segment_bytes * 4 > config.wal_total_bytes_max:
             raise ConfigError("wal.total_bytes_max", "must hold at least four segments of wal.segment_bytes")

@@ -110,6 +110,18 @@ SETTINGS: tuple[Setting, ...] = (
         16,
         10_000_000,
     ),
+    Setting(
+        "restore",
+        bool,
+        False,
+        "As `init`, but the new cluster serves only after `holdfast backup restore`. Set it on all nodes.",
+    ),
+    Setting(
+        "join_token",
+        str,
+        "",
+        "API token of an administrator, to join a cluster with rights that asks for no client certificates.",
+    ),
     Setting("log_level", str, "info", "Minimum severity of log lines.", choices=LOG_LEVELS),
     Setting("log_format", str, "text", "Format of log lines.", choices=("text", "json")),
     Setting(
@@ -144,6 +156,33 @@ SETTINGS: tuple[Setting, ...] = (
         20 * 86_400_000,
         unit="ms",
     ),
+    Setting("auth.open_metrics", bool, True, "With rights on: whether /metrics needs no token of a monitor."),
+    Setting("auth.open_health", bool, True, "With rights on: whether the gRPC health service needs no user."),
+    Setting("auth.open_reflection", bool, False, "With rights on: whether gRPC reflection needs no user."),
+    Setting(
+        "audit.file",
+        str,
+        "",
+        "The audit log. If it is set, administrative calls are recorded also while rights are off. Default:"
+        " audit.jsonl in the data directory.",
+    ),
+    Setting(
+        "audit.when_full",
+        str,
+        "continue",
+        "What happens to calls that must be recorded while the audit log cannot be written.",
+        choices=("continue", "refuse"),
+    ),
+    Setting(
+        "audit.file_bytes_max",
+        int,
+        64 * MIB,
+        "Size at which the file is renamed to FILE.1.",
+        4096,
+        MIB * MIB,
+        unit="bytes",
+    ),
+    Setting("audit.files_max", int, 8, "How many files are kept. The oldest is deleted.", 2, 10_000),
     Setting("raft.election_min_ms", int, 300, "Minimum election timeout.", 50, 60_000, unit="ms"),
     Setting("raft.election_max_ms", int, 600, "Maximum election timeout.", 100, 120_000, unit="ms"),
     Setting(

@@ -124,6 +124,12 @@ METRICS: tuple[Described, ...] = (
         (),
         "1 while the certificate files cannot be used, so that earlier ones are. Absent without TLS.",
     ),
+    Described("holdfast_auth_enabled", "gauge", (), "1 while rights are on."),
+    Described(
+        "holdfast_auth_stale", "gauge", (), "1 while rights are on and revocations do not reach this node."
+    ),
+    Described("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
+    Described("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),
     Described("holdfast_peer_connected", "gauge", ("node",), "1 while the other node is connected."),
     Described(
         "holdfast_clock_offset_seconds",

@@ -12,7 +12,7 @@ import ipaddress
 import logging
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
@@ -142,6 +142,12 @@ class NodeCertificates:
         found = self._mismatch(certificate, hello.node, hello.address)
         return found and f"the certificate of node {hello.node} {found}"
 
+    def names_a_node(self, names: Sequence[str], node: int = 0) -> bool:
+        """Whether one of the names of a certificate is that of this node; 0: of any."""
+        numbers = [str(node)] if node else ["[0-9]" * digits for digits in range(1, 6)]
+        patterns = {p.lower().replace("{node}", n) for p in self.settings.node_names for n in numbers}
+        return any(fnmatchcase(name.lower(), pattern) for name in names for pattern in patterns)
+
     def _mismatch(self, certificate: Certificate, node: int, address: str) -> str:
         """Why it is not the certificate of this node at this address. node 0: it has no id yet."""
         alternatives = certificate.get("subjectAltName", ())
@@ -149,8 +155,8 @@ class NodeCertificates:
             value for part in certificate.get("subject", ()) for kind, value in part if kind == "commonName"
         ]
         names += [value for kind, value in alternatives if kind == "DNS"]
-        patterns = [pattern.replace("{node}", str(node or "*")) for pattern in self.settings.node_names]
-        if not any(fnmatchcase(name.lower(), pattern.lower()) for name in names for pattern in patterns):
+        if not self.names_a_node(names, node):
+            patterns = [pattern.replace("{node}", str(node or "ID")) for pattern in self.settings.node_names]
             return (
                 f"has the names {names}, and this node needs {' or '.join(patterns)}: issue one with"
                 f" `holdfast certs node{f' --id {node}' if node else ''}`, or set tls.node_names"

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import logging
+import os
 import resource
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -16,6 +19,9 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.network.relay import Relay
 
+log = logging.getLogger(__name__)
+
+ADMIN_SOCKET = "admin.sock"
 HANDSHAKE_MS = 10_000
 STREAMS_MAX = 10_000
 """Calls at a time on one connection. A client keeps further ones waiting."""
@@ -91,11 +97,27 @@ async def serving(
             _add_port(server, f"unix-abstract:{relay.target(is_tls=False)}", None)
         else:
             _add_port(server, config.address, tls)
+        if tls is not None:
+            _add_admin_socket(server, config.data_dir, stack)
         await server.start()
         stack.push_async_callback(server.stop, GRACE_S)
         if relay is not None:
             relay.start(bind(*split_address("address", config.address), "gRPC"))
         yield
+
+
+def _add_admin_socket(server: grpc.aio.Server, folder: Path, stack: contextlib.AsyncExitStack) -> None:
+    """Whoever can connect to it can also read the data beside it."""
+    handle = os.open(folder, os.O_PATH | os.O_CLOEXEC)  # the path of a socket has at most 107 bytes
+    stack.callback(os.close, handle)
+    credentials = grpc.local_server_credentials(grpc.LocalConnectionType.UDS)
+    mask = os.umask(0o077)
+    try:
+        server.add_secure_port(f"unix:/proc/self/fd/{handle}/{ADMIN_SOCKET}", credentials)
+    except RuntimeError:
+        log.warning("node.no_admin_socket: cannot create %s; is the disk full?", folder / ADMIN_SOCKET)
+    finally:
+        os.umask(mask)
 
 
 def _credentials(tls: NodeCertificates) -> grpc.ServerCredentials:

@@ -48,6 +48,8 @@ class HttpServer:
     def __init__(self, pages: Mapping[str, Callable[[], Page]], tls: NodeCertificates | None = None) -> None:
         self._pages = dict(pages)
         self._tls = tls
+        self.refusal: Callable[[str, str, str], Page | None] = lambda *_: None
+        """Asked first, with the path, the header Authorization and the client's address."""
         self._listener: Listener | None = None
         self._streams: list[iostream.IOStream] = []
         logging.getLogger("tornado.general").setLevel(logging.ERROR)  # a line for each bad request otherwise
@@ -91,14 +93,17 @@ class HttpServer:
         self._streams.append(kind(connection, max_buffer_size=4 * INPUT_BYTES_MAX))
         self._server.handle_stream(self._streams[-1], peer)
 
-    def _page(self, scheme: str, path: str) -> Page:
-        if scheme == "http" and self._tls is not None and not self._tls.accepts_plaintext:
+    def _page(self, request: httputil.HTTPServerRequest) -> Page:
+        path = request.path
+        if request.protocol == "http" and self._tls is not None and not self._tls.accepts_plaintext:
             return text(400, "this port requires TLS: use https://")
         make = self._pages.get(path)
         if make is None:
             return text(404, "no such page. Available: " + " ".join(sorted(self._pages)))
         try:
-            return make()
+            return (
+                self.refusal(path, request.headers.get("Authorization", ""), str(request.remote_ip)) or make()
+            )
         except Exception:
             log.exception("http.page_failed path=%s", path)
             return text(500, "this page failed; see the log of the node")
@@ -121,7 +126,7 @@ class _Application(web.Application):
 
 
 class _PageHandler(web.RequestHandler):
-    def initialize(self, find: Callable[[str, str], Page]) -> None:
+    def initialize(self, find: Callable[[httputil.HTTPServerRequest], Page]) -> None:
         self._find = find
 
     def set_default_headers(self) -> None:
@@ -134,7 +139,7 @@ class _PageHandler(web.RequestHandler):
         if len(str(self.request.headers)) > HEAD_BYTES_MAX:
             self._send(text(431, f"a request head is at most {HEAD_BYTES_MAX} bytes"))
             return
-        self._send(self._find(self.request.protocol, self.request.path))
+        self._send(self._find(self.request))
 
     head = get
 
@@ -144,4 +149,6 @@ class _PageHandler(web.RequestHandler):
     def _send(self, page: Page) -> None:
         self.set_status(page.status)
         self.set_header("Content-Type", page.content_type)
+        if page.status == 401:
+            self.set_header("WWW-Authenticate", "Bearer")
         self.write(page.body)

@@ -11,6 +11,7 @@ from holdfast.shardmap import ShardMap
 
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
+from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
@@ -44,7 +45,11 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
         for entry in config.namespaces
     )
     metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
-    first = bootstrap(config)._replace(level=level, incarnation=incarnation if level else 0)
+    first = bootstrap(config)._replace(
+        level=level,
+        incarnation=incarnation if level else 0,
+        awaits_restore=config.restore and level >= ACCESS_LEVEL,
+    )
     return InitialCluster(metadata, first)
 
 

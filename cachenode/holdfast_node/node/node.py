@@ -37,12 +37,15 @@ from holdfast_node.node.placement_agent import Figures, LevelStore, PlacementAge
 from holdfast_node.node.placement_succession import Succession
 from holdfast_node.node.replica import LocalReplica, ReplicaState
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.node_messages import ClusterMetadata, Report
+from holdfast_node.node_messages import AccessPoll, AccessUpdate, ClusterMetadata, Report
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, PLACEMENT_NAMESPACE
 from holdfast_node.placement.controller import PlacementController
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.shard.shard import Shard
+
+CONTROL_BYTES_MAX = 64 << 10
+"""Larger messages take the bulk lane."""
 
 
 class NodeProcess(Protocol):
@@ -101,6 +104,8 @@ class NodeCore:
         known = saved_metadata or initial.metadata
         self.metadata_listeners: set[Callable[[], None]] = set()
         """Called after the map has changed."""
+        self.receive_access: Callable[[int, AccessPoll | AccessUpdate], None] = lambda *_: None
+        """Set by access_sync.py."""
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}
@@ -256,8 +261,9 @@ class NodeCore:
             # Metadata of a thousand shards takes some MiB. Bulk mode keeps it from delaying heartbeats, and
             # it is not encoded for a node that is not connected.
             if self.driver.is_connected(node):
-                bulk = isinstance(message, ClusterMetadata)
-                self.driver.send_data(node, node_messages.encode(message), bulk=bulk)
+                data = node_messages.encode(message)
+                bulk = isinstance(message, ClusterMetadata) or len(data) > CONTROL_BYTES_MAX
+                self.driver.send_data(node, data, bulk=bulk)
         else:
             self.agent.receive(node, message)
 

@@ -12,7 +12,7 @@ Callback style on the node's loop thread: no asyncio, so the simulator runs the 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from holdfast_raft.node.driver import Driver
@@ -68,6 +68,7 @@ class MessageReceiver(Protocol):
 
     epoch: int
     """Epoch of the map that this node uses."""
+    receive_access: Callable[[int, node_messages.AccessPoll | node_messages.AccessUpdate], None]
 
     def receive_report(self, sender: int, report: Report) -> None: ...
     def update_metadata(self, metadata: ClusterMetadata) -> None: ...
@@ -208,6 +209,8 @@ class PlacementAgent:
             self._receiver.receive_report(sender, message)
         elif isinstance(message, ClusterMetadata):
             self._receiver.update_metadata(message)
+        elif isinstance(message, node_messages.AccessPoll | node_messages.AccessUpdate):
+            self._receiver.receive_access(sender, message)
         else:
             self.execute(message)
 

@@ -37,8 +37,6 @@ from holdfast_node.placement.stored import (
 from holdfast_node.v1 import placement_pb2 as pb
 
 VERSION = 1
-LEVEL_1_VERSION = 2
-"""Of a Bootstrap or JoinNode with fields of feature level 1, which an older program would ignore."""
 _HEAD_BYTES = 2
 
 
@@ -51,6 +49,14 @@ class Bootstrap(NamedTuple):
     replicas: tuple[int, ...]
     level: int = 0
     incarnation: int = 0
+    awaits_restore: bool = False
+
+
+class ChangeAccess(NamedTuple):
+    """Changes rows of the access table if it has this version."""
+
+    version: int
+    rows: tuple[tuple[str, bytes], ...]
 
 
 class RaiseLevel(NamedTuple):
@@ -102,10 +108,11 @@ class RemoveNode(NamedTuple):
 
 
 class CreateNamespace(NamedTuple):
-    """Creates a namespace. shards: in key order."""
+    """Creates a namespace. shards: in key order. replace: delete one of this name in the same step."""
 
     namespace: Namespace
     shards: tuple[Part, ...]
+    replace: bool = False
 
 
 class SetNamespace(NamedTuple):
@@ -161,7 +168,7 @@ class SetPlanning(NamedTuple):
 
 Command = (
     Bootstrap | JoinNode | AddNode | SetNode | RemoveNode | CreateNamespace | SetNamespace | DeleteNamespace
-    | StartPlan | Advance | CancelPlan | SetPlanning | Seal | Abort | RaiseLevel
+    | StartPlan | Advance | CancelPlan | SetPlanning | Seal | Abort | RaiseLevel | ChangeAccess
 )  # fmt: skip
 
 
@@ -173,10 +180,14 @@ def encode(command: Command) -> bytes:
 
 
 def _version_of(command: Command) -> int:
-    needs_level_1 = (isinstance(command, Bootstrap) and command.level) or (
-        isinstance(command, JoinNode) and (command.program_level or command.peer_port)
-    )
-    return LEVEL_1_VERSION if needs_level_1 else VERSION
+    """Grows with the level of the newest field in use, which an older program would ignore."""
+    if isinstance(command, Bootstrap):
+        return VERSION + command.level
+    if isinstance(command, JoinNode) and (command.program_level or command.peer_port):
+        return VERSION + 1
+    if isinstance(command, CreateNamespace) and command.replace:
+        return VERSION + feature_levels.ACCESS_LEVEL
+    return VERSION
 
 
 def decode(data: bytes) -> Command:
@@ -211,6 +222,7 @@ def _bootstrap(c: Bootstrap) -> pb.PlacementBootstrap:
         replicas=c.replicas,
         level=c.level,
         incarnation=c.incarnation,
+        awaits_restore=c.awaits_restore,
     )
 
 
@@ -223,7 +235,18 @@ def _read_bootstrap(data: bytes) -> Bootstrap:
         tuple(m.replicas),
         feature_levels.known(m.level),
         m.incarnation,
+        m.awaits_restore,
     )
+
+
+def _change_access(c: ChangeAccess) -> pb.PlacementChangeAccess:
+    rows = (pb.PlacementAccessRow(key=key, value=value) for key, value in c.rows)
+    return pb.PlacementChangeAccess(version=c.version, rows=rows)
+
+
+def _read_change_access(data: bytes) -> ChangeAccess:
+    m = pb.PlacementChangeAccess.FromString(data)
+    return ChangeAccess(m.version, tuple((row.key, row.value) for row in m.rows))
 
 
 def _raise_level(c: RaiseLevel) -> pb.PlacementRaiseLevel:
@@ -280,13 +303,13 @@ def _read_remove(data: bytes) -> RemoveNode:
 
 def _create(c: CreateNamespace) -> pb.PlacementCreateNamespace:
     return pb.PlacementCreateNamespace(
-        namespace=namespace_message(c.namespace), shards=map(part_message, c.shards)
+        namespace=namespace_message(c.namespace), shards=map(part_message, c.shards), replace=c.replace
     )
 
 
 def _read_create(data: bytes) -> CreateNamespace:
     m = pb.PlacementCreateNamespace.FromString(data)
-    return CreateNamespace(read_namespace(m.namespace), tuple(map(read_part, m.shards)))
+    return CreateNamespace(read_namespace(m.namespace), tuple(map(read_part, m.shards)), m.replace)
 
 
 def _set_namespace(c: SetNamespace) -> pb.PlacementSetNamespace:
@@ -390,6 +413,7 @@ _KINDS: dict[type, tuple[int, Callable[[Any], Any]]] = {
     Seal: (13, _seal),
     Abort: (14, _abort),
     RaiseLevel: (15, _raise_level),
+    ChangeAccess: (16, _change_access),
 }
 _READERS: dict[int, Callable[[bytes], Command]] = {
     1: _read_bootstrap,
@@ -407,4 +431,5 @@ _READERS: dict[int, Callable[[bytes], Command]] = {
     13: _read_seal,
     14: _read_abort,
     15: _read_raise_level,
+    16: _read_change_access,
 }

@@ -19,6 +19,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
 
+from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.seal import Sealed
 from holdfast_node.placement.cluster import (
     PLACEMENT_GROUP,
@@ -65,6 +66,7 @@ class Content:
         epoch: of the map; 0: there is none yet.
         level: the active feature level.
         incarnation: of the cluster; 0 at level 0.
+        access: users, roles and tokens. It has a version of its own, and does not change the epoch.
         next_node, next_group, next_plan: the next ids to assign; none is ever reused.
         nodes, namespaces, shards: by id, name, group.
         plans: open plans, by id.
@@ -79,6 +81,7 @@ class Content:
         self.epoch = 0
         self.level = 0
         self.incarnation = 0
+        self.access = AccessTable()
         self.next_node = 1
         self.next_group = PLACEMENT_GROUP + 1
         self.next_plan = 1

@@ -15,6 +15,7 @@ from typing import Any
 from google.protobuf.message import DecodeError as WireError
 
 from holdfast_node import feature_levels
+from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import seal_message, seal_of
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.seal import Sealed
@@ -79,7 +80,7 @@ def chunks_of(content: Content) -> Iterator[bytes]:
 
 
 def _count(rows: pb.PlacementRows) -> int:
-    return len(rows.nodes) + len(rows.namespaces) + len(rows.shards) + len(rows.plans)
+    return len(rows.nodes) + len(rows.namespaces) + len(rows.shards) + len(rows.plans) + len(rows.access)
 
 
 def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
@@ -90,6 +91,8 @@ def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
     yield from _chunked("shards", (shard_message(content.shards[g]) for g in sorted(content.shards)))
     plans = [*content.ended.values(), *(content.plans[i] for i in sorted(content.plans))]
     yield from _chunked("plans", (plan_message(p, by_hand=p.id in content.by_hand) for p in plans))
+    rows = sorted(content.access.rows.items())
+    yield from _chunked("access", (pb.PlacementAccessRow(key=key, value=value) for key, value in rows))
 
 
 def _head(content: Content) -> pb.PlacementHead:
@@ -97,6 +100,7 @@ def _head(content: Content) -> pb.PlacementHead:
         format=LEVEL_FORMAT if content.level else FORMAT,
         level=content.level,
         incarnation=content.incarnation,
+        access_changes=content.access.version - 1,
         epoch=content.epoch,
         next_node=content.next_node,
         next_group=content.next_group,
@@ -126,6 +130,7 @@ class Builder:
         self.content = Content()
         self._whole = hashlib.sha256()
         self._rows = 0
+        self._access: dict[str, bytes] = {}
         self._has_head = False
         self._is_done = False
 
@@ -163,6 +168,7 @@ class Builder:
         content = self.content
         content.level = feature_levels.known(head.level)
         content.incarnation = head.incarnation
+        content.access = AccessTable(head.access_changes + 1, self._access)
         content.epoch = head.epoch
         content.next_node = head.next_node
         content.next_group = head.next_group
@@ -180,6 +186,7 @@ class Builder:
         content.nodes.update((m.id, read_node(m)) for m in rows.nodes)
         content.namespaces.update((m.name, read_namespace(m)) for m in rows.namespaces)
         content.shards.update((m.group, read_shard(m)) for m in rows.shards)
+        self._access.update((m.key, m.value) for m in rows.access)
         for m in rows.plans:
             plan = read_plan(m)
             (content.plans if plan.is_open else content.ended)[plan.id] = plan

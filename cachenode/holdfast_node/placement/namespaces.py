@@ -29,9 +29,12 @@ _BOUNDS = {"budget_bytes": (MIB, MIB * MIB), "replicas": (1, REPLICAS_MAX), "uni
 
 def create(content: Content, c: CreateNamespace) -> Result:
     """Creates a namespace with its first shards."""
-    problem = creation_problem(content, c.namespace, c.shards)
+    rest = without(content, c.namespace.name) if c.replace else content
+    problem = rest if isinstance(rest, Refusal) else creation_problem(rest, c.namespace, c.shards)
     if problem is not None:
         return problem
+    if rest is not content:
+        delete(content, DeleteNamespace(c.namespace.name))
     content.namespaces[c.namespace.name] = c.namespace
     epoch = content.step_epoch()
     for part in c.shards:
@@ -40,8 +43,18 @@ def create(content: Content, c: CreateNamespace) -> Result:
         content.shards[group] = ShardRow(
             group, c.namespace.name, part.start, part.end, part.replicas, epoch, kept=bool(part.start)
         )
-    explanation = f"namespace {c.namespace.name} has {len(c.shards)} shards"
+    explanation = f"namespace {c.namespace.name} has {len(c.shards)} shard{'s' * (len(c.shards) != 1)}"
     return Answer(epoch, explanation, namespace=c.namespace)
+
+
+def without(content: Content, name: str) -> Content | Refusal:
+    """The content as it would be without a namespace. Changes nothing."""
+    if name not in content.namespaces:
+        return content
+    rest = Content()
+    content.copy_into(rest)
+    result = delete(rest, DeleteNamespace(name))
+    return result if isinstance(result, Refusal) else rest
 
 
 def creation_problem(content: Content, namespace: Namespace, parts: Sequence[Part]) -> Refusal | None:

@@ -15,6 +15,7 @@ from typing import Any
 from holdfast.errors import Reason
 from holdfast.token import FIRST_INCARNATION
 
+from holdfast_node.access.table import AWAITING_RESTORE
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
@@ -23,6 +24,7 @@ from holdfast_node.placement.commands import (
     Advance,
     Bootstrap,
     CancelPlan,
+    ChangeAccess,
     Command,
     CreateNamespace,
     DeleteNamespace,
@@ -135,6 +137,11 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     content.placement = content.placement._replace(replicas=c.replicas, epoch=1)
     content.next_node = max(content.nodes) + 1
     content.next_group = max((content.next_group - 1, *content.shards)) + 1
+    if c.awaits_restore:
+        content.access = content.access.changed(AWAITING_RESTORE)
+        # Above all that clients of the lost cluster have seen, also those that do not know incarnations.
+        content.epoch = content.next_plan = c.incarnation // 1_000_000
+        content.next_group += content.epoch
     return Answer(content.step_epoch(), "the cluster has its first map")
 
 
@@ -175,6 +182,13 @@ def _raise_level(content: Content, c: RaiseLevel) -> Result:
     return Answer(content.step_epoch())
 
 
+def _change_access(content: Content, c: ChangeAccess) -> Result:
+    if c.version != content.access.version:
+        return Refusal(Reason.BUSY, "users or roles were changed at the same time: try again")
+    content.access = content.access.changed(dict(c.rows))
+    return Answer(content.epoch)
+
+
 def _set_planning(content: Content, c: SetPlanning) -> Result:
     limits = {name: value for name, value in c.limits._asdict().items() if name != "paused" and value}
     paused = content.planning.paused.difference(c.resume).union(c.pause)
@@ -201,4 +215,5 @@ _RULES: dict[type, Callable[[Any, Any], Result]] = {
     CancelPlan: plans.cancel,
     SetPlanning: _set_planning,
     RaiseLevel: _raise_level,
+    ChangeAccess: _change_access,
 }

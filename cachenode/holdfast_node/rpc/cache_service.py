@@ -18,6 +18,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.rpc.forward import Forwarder
+from holdfast_node.rpc.history import HistoryCalls
 from holdfast_node.rpc.interceptors import was_repeated
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.stream.cache_stream import CacheStream
@@ -35,6 +36,7 @@ class CacheService:
     def __init__(self, served: ServiceContext, forwarder: Forwarder) -> None:
         self._served = served
         self._unary = Unary(served, PeerCalls(forwarder, served.now))
+        self._history = HistoryCalls(served, forwarder)
         self._streams: set[CacheStream] = set()
 
     def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
@@ -47,6 +49,9 @@ class CacheService:
             )
             for name, (request, shape) in _UNARY.items()
         }
+        methods["History"] = grpc.unary_unary_rpc_method_handler(
+            self._history.history, pb.HistoryRequest.FromString, pb.HistoryResponse.SerializeToString
+        )
         methods["Stream"] = grpc.stream_stream_rpc_method_handler(self.stream)
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 

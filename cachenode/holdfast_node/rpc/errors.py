@@ -58,6 +58,8 @@ _CODES: dict[Reason, grpc.StatusCode] = {
     Reason.COMPACTED: grpc.StatusCode.OUT_OF_RANGE,
     Reason.INTERNAL: grpc.StatusCode.INTERNAL,
     Reason.LEADERSHIP_LOST: grpc.StatusCode.ABORTED,
+    Reason.UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
+    Reason.PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
 }
 
 

@@ -10,16 +10,21 @@ There is one channel for each address. All channels are closed with the node.
 
 from __future__ import annotations
 
+import hashlib
+import secrets
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 import grpc
 from holdfast._tls.channel_pool import ChannelPool
 from holdfast.errors import HoldfastError, Reason
 
+from holdfast_node.access.gate import ANONYMOUS, NODE
 from holdfast_node.limits import MESSAGE_BYTES_MAX
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.access.callers import FOR_KEY, SECRET_KEY
 
 FORWARDED_KEY = "holdfast-forwarded"
 HEALTH = "/grpc.health.v1.Health/Check"
@@ -35,6 +40,9 @@ _OPTIONS = (
     ("grpc.keepalive_timeout_ms", 5_000),
 )
 
+acting_for: ContextVar[str] = ContextVar("acting_for", default=ANONYMOUS)
+"""The caller of the call that is being served, see `Caller.vouched`. `Forwarder.call` passes it on."""
+
 
 def was_forwarded(metadata: Any) -> bool:
     """Whether another node has forwarded this call."""
@@ -46,6 +54,13 @@ class Forwarder(ChannelPool):
 
     def __init__(self, tls: NodeCertificates | None = None) -> None:
         super().__init__(_OPTIONS, tls.credentials if tls is not None and tls.dials_tls else None)
+        self._secret = secrets.token_hex(24)
+        self.proof = hashlib.sha256(self._secret.encode()).digest()
+        """For the hello: other nodes recognise the calls of this one by it."""
+
+    def metadata(self, caller: str = NODE) -> tuple[tuple[str, str], ...]:
+        """For a call that this node makes for a caller, by default for itself."""
+        return ((SECRET_KEY, self._secret), (FOR_KEY, caller))
 
     async def call(
         self,
@@ -74,7 +89,7 @@ class Forwarder(ChannelPool):
         """
         ask = self.channel(address).unary_unary(HEALTH)
         try:
-            await ask(b"", timeout=HEALTH_TIMEOUT_S)
+            await ask(b"", timeout=HEALTH_TIMEOUT_S, metadata=self.metadata())
         except grpc.aio.AioRpcError as failure:
             return failure.code() not in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
         return True
@@ -92,6 +107,8 @@ class Forwarder(ChannelPool):
             method, request_serializer=type(request).SerializeToString, response_deserializer=parse
         )
         try:
-            return await call(request, timeout=timeout_s, metadata=((FORWARDED_KEY, "1"),))
+            return await call(
+                request, timeout=timeout_s, metadata=((FORWARDED_KEY, "1"), *self.metadata(acting_for.get()))
+            )
         except grpc.aio.AioRpcError as failure:
             raise errors.from_peer(failure, is_write=is_write) from None

@@ -1,4 +1,4 @@
-"""Wraps every unary handler of holdfast.v1: converts errors to statuses, logs defects, measures time.
+"""Wraps every handler: checks the caller, converts errors to statuses, logs defects, measures time.
 
 Handlers raise HoldfastError for expected failures. Any other exception is a defect. It is logged with its
 stack and answered with INTERNAL and an unknown outcome, because the handler may have done part of its work.
@@ -6,6 +6,8 @@ stack and answered with INTERNAL and an unknown outcome, because the handler may
 
 from __future__ import annotations
 
+import contextlib
+import inspect
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -16,8 +18,12 @@ import grpc
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
-from holdfast_node.monitoring.metrics import Traffic
+from holdfast_node.access.gate import LOCAL
+from holdfast_node.config import Config
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.access import methods
+from holdfast_node.rpc.forward import acting_for
+from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.unary import requests
 
 log = logging.getLogger(__name__)
@@ -35,6 +41,7 @@ _WRITES = frozenset(
 _SURE = frozenset(
     (Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
 )
+_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 Handler = Callable[[Any, Any], Awaitable[Any]]
 
 
@@ -46,8 +53,12 @@ def was_repeated(context: Any) -> bool:
 class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in the stubs only
     """Wraps the handlers of holdfast.v1. A stream answers its requests' errors itself, or ends with one."""
 
-    def __init__(self, traffic: Traffic) -> None:
-        self._traffic = traffic
+    def __init__(self, served: ServiceContext, config: Config) -> None:
+        self._served = served
+        self._traffic = served.traffic
+        self._may_have_rights = config.tls is not None
+        self._audits_always = config.audit.always
+        self._open = {"health": config.open_health, "reflection": config.open_reflection}
         self._handlers: dict[str, Any] = {}  # wrapped; gRPC looks a handler up for each call
 
     async def intercept_service(
@@ -61,20 +72,39 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
         if known is not None:
             return known
         handler = await continuation(handler_call_details)
-        if not method.startswith(OURS):
-            return handler
         if handler is None:
-            return grpc.stream_stream_rpc_method_handler(partial(_unknown, method.removeprefix(OURS)))
-        if handler.stream_stream is not None:
-            return handler._replace(stream_stream=partial(_ending_with_status, handler.stream_stream))
-        if handler.unary_unary is None:
-            return handler
-        guarded = self._handlers[method] = grpc.unary_unary_rpc_method_handler(
-            self._guarded(method.removeprefix(OURS), handler.unary_unary),
-            request_deserializer=handler.request_deserializer,
-            response_serializer=handler.response_serializer,
-        )
+            unknown = partial(_unknown, method.removeprefix(OURS))
+            return grpc.stream_stream_rpc_method_handler(unknown) if method.startswith(OURS) else None
+        kind = next(kind for kind in _KINDS if getattr(handler, kind) is not None)
+        name, serve = method.removeprefix(OURS), getattr(handler, kind)
+        if inspect.isasyncgenfunction(serve):
+            serve = partial(_writing, serve)
+        if not method.startswith(OURS):
+            if not self._open.get(method.split(".")[1]):
+                serve = partial(self._for_users, name, serve)
+        elif name not in methods.DATA:
+            serve = partial(self._authorized, name, serve)
+        is_timed = kind == "unary_unary" and method.startswith(OURS)
+        serve = self._guarded(name, serve) if is_timed else partial(_ending_with_status, serve)
+        guarded = self._handlers[method] = handler._replace(**{kind: serve})
         return guarded
+
+    async def _for_users(self, method: str, serve: Handler, request: Any, context: Any) -> Any:
+        if self._may_have_rights:
+            await self._served.formed()
+            self._served.caller(context).grants(method)
+        return await serve(request, context)
+
+    async def _authorized(self, method: str, serve: Handler, request: Any, context: Any) -> Any:
+        caller = self._served.caller(context)
+        if self._may_have_rights and caller.name != LOCAL:
+            await self._served.formed()
+        methods.authorize(caller, method, request)
+        acting_for.set(caller.vouched())  # each call has a task, and so a context, of its own
+        if not (self._served.gate.enabled or self._audits_always or method.startswith("Access/")):
+            return await serve(request, context)
+        with methods.recorded(caller, method, request):
+            return await serve(request, context)
 
     def _guarded(self, method: str, inner: Handler) -> Handler:
         async def guarded(request: Any, context: Any) -> Any:
@@ -108,9 +138,16 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
         return guarded
 
 
-async def _ending_with_status(serve: Handler, requests: Any, context: Any) -> None:
+async def _writing(serve: Any, request: Any, context: Any) -> None:
+    """Serves a handler that yields its responses."""
+    async with contextlib.aclosing(serve(request, context)) as responses:
+        async for response in responses:
+            await context.write(response)
+
+
+async def _ending_with_status(serve: Handler, requests: Any, context: Any) -> Any:
     try:
-        await serve(requests, context)
+        return await serve(requests, context)
     except HoldfastError as problem:
         code = errors.code_of(problem)
         await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))

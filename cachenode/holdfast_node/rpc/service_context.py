@@ -5,12 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from holdfast.errors import Reason, error
 from holdfast.token import FIRST_INCARNATION
+from holdfast.units import HASH_BYTES
 
+from holdfast_node.access.gate import Gate
+from holdfast_node.access.table import AccessTable
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
+from holdfast_node.rpc.access.callers import Caller, NodeProofs
 from holdfast_node.shard.shard import Shard
 
 FORMING_S = 2.0
@@ -32,6 +37,7 @@ class ServiceContext:
         closing: the node is shutting down and refuses new requests with STOPPED.
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
+        gate, node_proofs: decide who may do what.
     """
 
     cluster_id: str
@@ -45,7 +51,17 @@ class ServiceContext:
     is_connected: Callable[[int], bool] = lambda _: True
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
+    gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
+    node_proofs: NodeProofs = field(default_factory=NodeProofs)
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def caller(self, context: Any) -> Caller:
+        """The caller of a gRPC call."""
+        return Caller(self.gate, context, self.node_proofs)
+
+    def key_offset(self, namespace: str) -> int:
+        """How many bytes of a place come before its key."""
+        return 0 if self.routing.hashed_by(namespace) is None else HASH_BYTES
 
     def set_cluster(self, feature_level: int, incarnation: int) -> None:
         """Applies what the placement group has published."""
@@ -53,16 +69,18 @@ class ServiceContext:
         self._has_formed.set()
 
     async def formed(self) -> None:
-        """Waits until a new cluster has its incarnation, without which no token can be made or checked.
-
-        Raises NO_QUORUM.
-        """
-        if self.incarnation:
+        """Waits until the node knows the incarnation and the rights of its cluster. Raises NO_QUORUM."""
+        if self.incarnation and self.gate.is_known.is_set():
             return
         try:
-            await asyncio.wait_for(self._has_formed.wait(), FORMING_S)
+            async with asyncio.timeout(FORMING_S):
+                await self.gate.is_known.wait()
+                if not self.incarnation:
+                    await self._has_formed.wait()
         except TimeoutError:
             message = "the cluster is new and waits for a majority of its first nodes: start them"
+            if self.incarnation:
+                message = "this node waits for the rights from the placement group: start a majority of it"
             raise error(Reason.NO_QUORUM, message) from None
 
     def stamp_ms(self, shard: Shard) -> int:

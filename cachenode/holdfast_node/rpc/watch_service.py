@@ -26,6 +26,7 @@ from holdfast.token import other_origin
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
+from holdfast_node.cache.op import SCAN, Op
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.stream.unsent import STALLED_S
@@ -67,10 +68,13 @@ class WatchService:
 class _Watch:
     """One watch of a stream. `watcher` is None until the hub has accepted it."""
 
-    __slots__ = ("convert_event", "number", "shard", "watcher")
+    __slots__ = ("convert_event", "number", "scan", "shard", "watcher")
 
-    def __init__(self, number: int, shard: Shard, convert_event: Callable[[bytes], bytes] | None) -> None:
-        """convert_event: applied to each encoded event."""
+    def __init__(
+        self, number: int, shard: Shard, scan: Op, convert_event: Callable[[bytes], bytes] | None
+    ) -> None:
+        """scan: needs the same rights. convert_event: applied to each encoded event."""
+        self.scan = scan
         self.number = number
         self.shard = shard
         self.convert_event = convert_event
@@ -83,6 +87,7 @@ class WatchStream:
     def __init__(self, served: ServiceContext, context: Any) -> None:
         self._served = served
         self._context = context
+        self._caller = served.caller(context)
         self._watches: dict[int, _Watch] = {}
         # Unsent slices, in order. The response to an invalid request has no watch.
         self._queue: deque[tuple[_Watch | None, int, WatchSlice]] = deque()
@@ -96,6 +101,7 @@ class WatchStream:
         """Reads requests and sends slices until both sides are done."""
         writer = asyncio.create_task(self._write(), name="holdfast-watch-writer")
         writer.add_done_callback(lambda _: self._sent.set())
+        self._served.gate.listeners.add(self._check_rights)
         try:
             while True:
                 data = await self._context.read()
@@ -107,6 +113,7 @@ class WatchStream:
             while self._watches or self._queue or self._is_sending:
                 await self._one_sent(writer)
         finally:
+            self._served.gate.listeners.discard(self._check_rights)
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
             for watch in list(self._watches.values()):
@@ -153,12 +160,17 @@ class WatchStream:
         if self._served.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
         routing, namespace = self._served.routing, start.namespace or DEFAULT_NAMESPACE
+        if self._served.gate.is_active:
+            self._caller.enter(namespace)
         places, among = convert.watch_range(start, routing.hashed_by(namespace))
+        scan = Op(0, SCAN, b"", range=places, among=among)
+        if self._served.gate.is_active:
+            self._caller.check(namespace, scan, self._served.key_offset(namespace))
         shard = routing.locate_range(namespace, places)
         if isinstance(shard, HoldfastError):
             raise shard
         point = self._point_of(start, shard)
-        watch = _Watch(number, shard, event_with_text if start.text else None)
+        watch = _Watch(number, shard, scan, event_with_text if start.text else None)
         watch.watcher = shard.hub.subscribe(
             places,
             lambda part: self._deliver(watch, part),
@@ -184,6 +196,17 @@ class WatchStream:
             return None
         message = f"the point is of {other}; begin with a snapshot (or_snapshot)"
         raise error(Reason.COMPACTED, message, oldest_revision=shard.state.oldest_revision)
+
+    def _check_rights(self) -> None:
+        """Cancels the watches that the caller may no longer have. Their unsent events are dropped."""
+        for watch in list(self._watches.values()) if self._served.gate.is_active else ():
+            entry = watch.shard.entry
+            try:
+                self._caller.check(entry.namespace, watch.scan, self._served.key_offset(entry.namespace))
+            except HoldfastError as problem:
+                self._forget(watch)
+                self._queue.append((None, watch.number, WatchSlice([], 0, None, cancelled=problem)))
+                self._wake.set()
 
     def _forget(self, watch: _Watch) -> None:
         """Ends a watch and drops its unsent slices."""

@@ -248,6 +248,7 @@ class Shard:
         ops: list[Op],
         deadline: float,
         done: Callable[[Outcomes | HoldfastError, int], None],
+        author: str = "",
     ) -> Write:
         """Proposes a frame's writes to this shard, at least one.
 
@@ -260,9 +261,10 @@ class Shard:
             done: called once with (outcomes, applied index), possibly before this returns. It receives one
                 outcome for each operation (some may be errors if the frame took several entries) or one error
                 for all.
+            author: to keep with the changes; empty: none.
         """
         self._count(ops)
-        return self._writes.write(session, answered_below, op_bytes, ops, deadline, done)
+        return self._writes.write(session, answered_below, op_bytes, ops, deadline, done, author)
 
     def read(
         self,
@@ -299,10 +301,14 @@ class Shard:
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:
         """Proposes a Seal, an Abort or an Unseal. `done` is called once; see `RaftGroup.propose`."""
+        self.propose(lambda stamp_ms: encode_seal_command(stamp_ms, command), deadline, done)
+
+    def propose(self, encode: Callable[[int], bytes], deadline: float, done: ProposalDone) -> None:
+        """Proposes the entry that `encode` makes for a stamp, ahead of the writes in the queue."""
         if self.group.is_leader and not self._leader_tasks.may_stamp:
             done(Busy("the new leader has not set the group's clock yet", RETRY_AFTER_MS))
             return
-        entry = encode_seal_command(self._leader_tasks.next_stamp_ms(), command)
+        entry = encode(self._leader_tasks.next_stamp_ms())
         self.group.propose(entry, None, deadline, done, notify_followers_now=True)
 
     # ---- StateMachine ------------------------------------------------------------

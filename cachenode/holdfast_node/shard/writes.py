@@ -36,6 +36,7 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_node.cache.op import DELETE, TXN, Op
 from holdfast_node.cache.results import OpResult
+from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -76,23 +77,24 @@ class Write:
     """The writes of one frame. `Shard.write` returns it, so that reads of the same frame can wait for it."""
 
     __slots__ = (
-        "_owner", "answered_below", "began", "deadline", "done", "entries_under_way", "op_bytes", "ops",
-        "outcomes", "proposed", "session", "settled", "size", "waiting", "weight",
+        "_owner", "answered_below", "author", "began", "deadline", "done", "entries_under_way", "op_bytes",
+        "ops", "outcomes", "proposed", "session", "settled", "size", "waiting", "weight",
     )  # fmt: skip
 
     def __init__(
         self, owner: Writes, session: bytes, answered_below: int, op_bytes: Sequence[bytes], ops: list[Op],
-        began: float, deadline: float, done: WriteDone,
+        began: float, deadline: float, done: WriteDone, author: str = "",
     ) -> None:  # fmt: skip
         self._owner = owner
         self.began = began
+        self.author = author
         self.session = session
         self.answered_below = answered_below
         self.op_bytes = op_bytes
         self.ops = ops
         self.deadline = deadline
         self.done = done
-        self.size = sum(map(len, op_bytes)) + RUN_BYTES
+        self.size = sum(map(len, op_bytes)) + RUN_BYTES + len(author)
         # The number of keys that applying it may touch. Most frames have single-key operations only, and then
         # this is their count: it saves a call of `weight` for each operation.
         self.weight = len(ops) if _HEAVY.isdisjoint(op[1] for op in ops) else sum(op.weight() for op in ops)
@@ -159,10 +161,11 @@ class Writes:
         ops: list[Op],
         deadline: float,
         done: WriteDone,
+        author: str = "",
     ) -> Write:
         """Queues a frame's writes. If they are refused, `done` is called before this returns."""
         now = self._clock.monotonic()
-        write = Write(self, session, answered_below, op_bytes, ops, now, deadline, done)
+        write = Write(self, session, answered_below, op_bytes, ops, now, deadline, done, author)
         group = self._group
         moved = self._shard.moved
         while self._queue and self._queue[0].settled:  # overdue: its waiting time must not count below
@@ -171,6 +174,11 @@ class Writes:
             self._settle(write, moved, group.applied_index)
         elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
             self._settle(write, self._circuit.refusal(), group.applied_index)
+        elif author and self._shard.state.level < ACCESS_LEVEL:
+            early = error(
+                Reason.BUSY, "the shard is raising its feature level", retry_after_ms=RETRY_AFTER_MS
+            )
+            self._settle(write, early, group.applied_index)
         elif (
             self.queue_bytes + write.size > QUEUE_BYTES_MAX
             or self.queue_operations + len(ops) > QUEUE_OPERATIONS_MAX
@@ -229,7 +237,7 @@ class Writes:
                     self._pack_part(entry, write)
                 break
             self._take_first()
-            entry.runs.append(Run(write.session, write.answered_below, write.op_bytes))
+            entry.runs.append(Run(write.session, write.answered_below, write.op_bytes, write.author))
             entry.context.append(write.ops)
             entry.parts.append(_Part(write, 0, len(write.ops)))
             write.proposed = len(write.ops)
@@ -248,7 +256,7 @@ class Writes:
         write.proposed = end
         if end == len(write.ops):
             self._take_first()
-        entry.runs.append(Run(write.session, write.answered_below, write.op_bytes[start:end]))
+        entry.runs.append(Run(write.session, write.answered_below, write.op_bytes[start:end], write.author))
         entry.context.append(write.ops[start:end])
         entry.parts.append(_Part(write, start, end))
 

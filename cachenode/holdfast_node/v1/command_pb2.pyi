@@ -5,8 +5,9 @@ The entries in the log of a shard's group, each in this container:
 
   1 byte kind | 1 byte version | u64 little-endian stamp, ms | payload
 
-kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel. The payload
-is the message below. The version is 1, except for a Batch with `units`, which has 2. Any change of a message's
+kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel,
+10 RestoreKeys (level 2). The payload is the message below. The version is 1, except for a Batch: 2 with `units`,
+3 with an `author` (level 2), with or without `units`. Any change of a message's
 meaning, also a new field, needs a feature level and a new version of the container: a replica that does not
 know a kind or version stops instead of guessing.
 """
@@ -90,10 +91,13 @@ class Run(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     ANSWERED_BELOW_FIELD_NUMBER: _builtins.int
     OPERATIONS_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
     session: _builtins.bytes
     """The session's id, 16 bytes. Empty: repeated writes are not recognised."""
     answered_below: _builtins.int
     """The client has received the results of all sequences below this one. 0: of none."""
+    author: _builtins.str
+    """Who sent them. The change history keeps it with their events. Empty: it is not kept."""
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Each is a holdfast.v1.Operation in the bytes that the client sent. They are not parsed with the entry, so a
@@ -106,10 +110,11 @@ class Run(_message.Message):
         session: _builtins.bytes = ...,
         answered_below: _builtins.int = ...,
         operations: _abc.Iterable[_builtins.bytes] | None = ...,
+        author: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "operations", b"operations", "session", b"session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "author", b"author", "operations", b"operations", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -384,6 +389,38 @@ class RaiseLevel(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RaiseLevel: _TypeAlias = RaiseLevel  # noqa: Y015
+
+@_typing.final
+class RestoreKeys(_message.Message):
+    """Stores keys of a backup, without events. The fields are those of holdfast.v1.WriteRecordsRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACES_FIELD_NUMBER: _builtins.int
+    RECORDS_FIELD_NUMBER: _builtins.int
+    STAMP_MS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    stamp_ms: _builtins.int
+    revision: _builtins.int
+    @_builtins.property
+    def places(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        places: _abc.Iterable[_builtins.bytes] | None = ...,
+        records: _abc.Iterable[_builtins.bytes] | None = ...,
+        stamp_ms: _builtins.int = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["places", b"places", "records", b"records", "revision", b"revision", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreKeys: _TypeAlias = RestoreKeys  # noqa: Y015
 
 @_typing.final
 class ReadableBatch(_message.Message):

@@ -107,24 +107,32 @@ class NodeMessage(_message.Message):
     REPORT_FIELD_NUMBER: _builtins.int
     ORDER_FIELD_NUMBER: _builtins.int
     CLUSTER_METADATA_FIELD_NUMBER: _builtins.int
+    ACCESS_POLL_FIELD_NUMBER: _builtins.int
+    ACCESS_UPDATE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def report(self) -> Global___Report: ...
     @_builtins.property
     def order(self) -> Global___Order: ...
     @_builtins.property
     def cluster_metadata(self) -> Global___ClusterMetadata: ...
+    @_builtins.property
+    def access_poll(self) -> Global___AccessPoll: ...
+    @_builtins.property
+    def access_update(self) -> Global___AccessUpdate: ...
     def __init__(
         self,
         *,
         report: Global___Report | None = ...,
         order: Global___Order | None = ...,
         cluster_metadata: Global___ClusterMetadata | None = ...,
+        access_poll: Global___AccessPoll | None = ...,
+        access_update: Global___AccessUpdate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_metadata", b"cluster_metadata", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_metadata", b"cluster_metadata", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -611,3 +619,80 @@ class NodeMetadata(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeMetadata: _TypeAlias = NodeMetadata  # noqa: Y015
+
+@_typing.final
+class AccessPoll(_message.Message):
+    """Level 2. From every node to the nodes of the placement group, twice a second: the version of the access table
+    that it uses, and the one on its disk. 0: none.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    stored: _builtins.int
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        stored: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessPoll: _TypeAlias = AccessPoll  # noqa: Y015
+
+@_typing.final
+class AccessUpdate(_message.Message):
+    """Level 2. From the placement leader: the answer to a poll, and after each change."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class RowsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    BASE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    base: _builtins.int
+    """`rows` has what changed after this version. 0: it is the whole table."""
+    version: _builtins.int
+    @_builtins.property
+    def rows(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """Empty: the row was deleted."""
+
+    def __init__(
+        self,
+        *,
+        base: _builtins.int = ...,
+        version: _builtins.int = ...,
+        rows: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base", b"base", "rows", b"rows", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessUpdate: _TypeAlias = AccessUpdate  # noqa: Y015

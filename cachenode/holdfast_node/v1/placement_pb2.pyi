@@ -6,8 +6,9 @@ The entries in the log of the placement group, each in this container:
   1 byte kind | 1 byte version | payload
 
 kind 1 Bootstrap, 2 JoinNode, 3 AddNode, 4 SetNode, 5 RemoveNode, 6 CreateNamespace, 7 SetNamespace,
-8 DeleteNamespace, 9 StartPlan, 10 Advance, 11 CancelPlan, 12 SetPlanning, 13 Seal, 14 Abort, 15 RaiseLevel.
-The payload is the message below. The version is 1, or 2 with a field of feature level 1. Any change of a
+8 DeleteNamespace, 9 StartPlan, 10 Advance, 11 CancelPlan, 12 SetPlanning, 13 Seal, 14 Abort, 15 RaiseLevel,
+16 ChangeAccess. The payload is the message below. The version is 1 + the feature level of the newest field in
+use, for kinds of level 0. Any change of a
 message's meaning, also a new field, needs a feature level and a new version of the container: a replica that
 does not know a kind or version stops instead of guessing.
 
@@ -358,9 +359,12 @@ class PlacementBootstrap(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    AWAITS_RESTORE_FIELD_NUMBER: _builtins.int
     level: _builtins.int
     """Level 1: the feature level and the incarnation with which the cluster starts."""
     incarnation: _builtins.int
+    awaits_restore: _builtins.bool
+    """Level 2: it serves only after a backup was restored."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property
@@ -380,14 +384,65 @@ class PlacementBootstrap(_message.Message):
         replicas: _abc.Iterable[_builtins.int] | None = ...,
         level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
+        awaits_restore: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "level", b"level", "namespaces", b"namespaces", "nodes", b"nodes", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_restore", b"awaits_restore", "incarnation", b"incarnation", "level", b"level", "namespaces", b"namespaces", "nodes", b"nodes", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PlacementBootstrap: _TypeAlias = PlacementBootstrap  # noqa: Y015
+
+@_typing.final
+class PlacementAccessRow(_message.Message):
+    """A row of the access table; see access/table.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    value: _builtins.bytes
+    """Empty, in a change: delete the row."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        value: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementAccessRow: _TypeAlias = PlacementAccessRow  # noqa: Y015
+
+@_typing.final
+class PlacementChangeAccess(_message.Message):
+    """Level 2. Changes rows of the access table. Refused unless the table has this version."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementAccessRow]: ...
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        rows: _abc.Iterable[Global___PlacementAccessRow] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rows", b"rows", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementChangeAccess: _TypeAlias = PlacementChangeAccess  # noqa: Y015
 
 @_typing.final
 class PlacementRaiseLevel(_message.Message):
@@ -575,6 +630,9 @@ class PlacementCreateNamespace(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
+    REPLACE_FIELD_NUMBER: _builtins.int
+    replace: _builtins.bool
+    """Level 2: a namespace of this name is deleted in the same step."""
     @_builtins.property
     def namespace(self) -> Global___PlacementNamespace: ...
     @_builtins.property
@@ -586,10 +644,11 @@ class PlacementCreateNamespace(_message.Message):
         *,
         namespace: Global___PlacementNamespace | None = ...,
         shards: _abc.Iterable[Global___PlacementPart] | None = ...,
+        replace: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "replace", b"replace", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -886,6 +945,7 @@ class PlacementHead(_message.Message):
     MAX_ABORTED_PLAN_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    ACCESS_CHANGES_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of everything that follows. A reader refuses a snapshot with an unknown version."""
     epoch: _builtins.int
@@ -898,6 +958,8 @@ class PlacementHead(_message.Message):
     level: _builtins.int
     """The active feature level, and the incarnation of the cluster. Above 0 only in format 3."""
     incarnation: _builtins.int
+    access_changes: _builtins.int
+    """Level 2: how often the access table has changed."""
     @_builtins.property
     def planning(self) -> Global___PlacementPlanning: ...
     @_builtins.property
@@ -922,10 +984,11 @@ class PlacementHead(_message.Message):
         max_aborted_plan: _builtins.int = ...,
         level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
+        access_changes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "format", b"format", "incarnation", b"incarnation", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "next_group", b"next_group", "next_node", b"next_node", "next_plan", b"next_plan", "placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_changes", b"access_changes", "epoch", b"epoch", "format", b"format", "incarnation", b"incarnation", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "next_group", b"next_group", "next_node", b"next_node", "next_plan", b"next_plan", "placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -941,6 +1004,7 @@ class PlacementRows(_message.Message):
     NAMESPACES_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
     PLANS_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property
@@ -949,6 +1013,8 @@ class PlacementRows(_message.Message):
     def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementShard]: ...
     @_builtins.property
     def plans(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementPlan]: ...
+    @_builtins.property
+    def access(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementAccessRow]: ...
     def __init__(
         self,
         *,
@@ -956,10 +1022,11 @@ class PlacementRows(_message.Message):
         namespaces: _abc.Iterable[Global___PlacementNamespace] | None = ...,
         shards: _abc.Iterable[Global___PlacementShard] | None = ...,
         plans: _abc.Iterable[Global___PlacementPlan] | None = ...,
+        access: _abc.Iterable[Global___PlacementAccessRow] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespaces", b"namespaces", "nodes", b"nodes", "plans", b"plans", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "namespaces", b"namespaces", "nodes", b"nodes", "plans", b"plans", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

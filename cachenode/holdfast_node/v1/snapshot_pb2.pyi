@@ -416,6 +416,8 @@ class Event(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     RECORD_FIELD_NUMBER: _builtins.int
     PREVIOUS_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    STAMP_MS_FIELD_NUMBER: _builtins.int
     kind: _builtins.int
     """As holdfast.v1.Event.Kind."""
     key: _builtins.bytes
@@ -424,6 +426,9 @@ class Event(_message.Message):
     """The record after the change, as in Records. Absent: the key was removed."""
     previous: _builtins.bytes
     """The record before the change. Absent: the key did not exist."""
+    author: _builtins.str
+    """Level 2: who made the change, and the stamp of its entry. Absent: not kept."""
+    stamp_ms: _builtins.int
     def __init__(
         self,
         *,
@@ -432,10 +437,12 @@ class Event(_message.Message):
         revision: _builtins.int = ...,
         record: _builtins.bytes | None = ...,
         previous: _builtins.bytes | None = ...,
+        author: _builtins.str = ...,
+        stamp_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_previous", b"_previous", "_record", b"_record", "previous", b"previous", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous", b"_previous", "_record", b"_record", "key", b"key", "kind", b"kind", "previous", b"previous", "record", b"record", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous", b"_previous", "_record", b"_record", "author", b"author", "key", b"key", "kind", b"kind", "previous", b"previous", "record", b"record", "revision", b"revision", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__previous: _TypeAlias = _typing.Literal["previous"]  # noqa: Y015
     _WhichOneofArgType__previous: _TypeAlias = _typing.Literal["_previous", b"_previous"]  # noqa: Y015

@@ -15,9 +15,12 @@ import grpc
 from grpc import aio
 
 from holdfast._protocol import wire
+from holdfast._tls.api_token import ApiToken, Metadata
 from holdfast._tls.channel_pool import ChannelPool
 from holdfast._tls.credentials import Credentials
+from holdfast.errors import HoldfastError
 from holdfast.shardmap import ShardMap
+from holdfast.v1 import types_pb2
 
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024  # a frame of 4 MiB and a full page of answers, with room
 
@@ -63,23 +66,36 @@ class BytesStream(Protocol):
 class Channels(ChannelPool):
     """All channels of one session."""
 
-    def __init__(self, credentials: Callable[[], Credentials] | None = None) -> None:
+    def __init__(
+        self, credentials: Callable[[], Credentials] | None = None, token: ApiToken | None = None
+    ) -> None:
         super().__init__(OPTIONS, credentials)
+        self._token = token or ApiToken()
+        self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
+
+    def _start(self, method: str, address: str) -> BytesStream:
+        metadata = self._sent[method, address] = self._token.metadata()
+        call: BytesStream = self.channel(address).stream_stream(method)(metadata=metadata)
+        return call
+
+    def has_newer_token(self, address: str, method: str = wire.STREAM) -> bool:
+        """Whether the API token has changed since the stream to the address was opened."""
+        return self._sent.get((method, address)) != self._token.metadata()
 
     def open_stream(self, address: str) -> BytesStream:
         """Starts Cache.Stream on the node at `address`. It connects in the background."""
-        call: BytesStream = self.channel(address).stream_stream(wire.STREAM)()
-        return call
+        return self._start(wire.STREAM, address)
 
     def open_watch(self, address: str) -> BytesStream:
         """Starts Watch.Watch on the node at `address`."""
-        call: BytesStream = self.channel(address).stream_stream(wire.WATCH)()
-        return call
+        return self._start(wire.WATCH, address)
 
     async def get_map(self, address: str, timeout_s: float) -> tuple[str, ShardMap]:
         """The cluster id and the shard map, as the node knows them. Raises grpc.aio.AioRpcError."""
         call = self.channel(address).unary_unary(wire.GET_MAP)
-        return wire.get_map_response(await call(wire.get_map_request(), timeout=timeout_s))
+        return wire.get_map_response(
+            await call(wire.get_map_request(), timeout=timeout_s, metadata=self._token.metadata())
+        )
 
 
 def describe(exc: BaseException) -> str:
@@ -87,3 +103,12 @@ def describe(exc: BaseException) -> str:
     if isinstance(exc, grpc.RpcError) and isinstance(exc, aio.AioRpcError):
         return f"{exc.code().name}: {_CONNECTING.sub('', exc.details() or '')}"
     return f"{type(exc).__name__}: {exc}" if str(exc) else type(exc).__name__
+
+
+def refusal_of(failure: BaseException) -> HoldfastError | None:
+    """The error that the node attached to a failed call. None: the transport failed."""
+    metadata: Any = failure.trailing_metadata() if isinstance(failure, aio.AioRpcError) else None
+    for key, value in metadata or ():
+        if key == wire.ERROR_METADATA and isinstance(value, bytes):
+            return wire.failure(types_pb2.Error.FromString(value))
+    return None

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from holdfast._session.channels import Channels
 from holdfast._session.session_log import SessionLog
 from holdfast._session.stream_pool import Spawn
-from holdfast.errors import Reason, TlsError
+from holdfast.errors import HoldfastError, Reason, TlsError, error
 
 DIAGNOSE_EVERY_S: Final = 1.0  # for each address
 
@@ -19,6 +19,7 @@ class ConnectionFailures:
 
     def __init__(self, channels: Channels, spawn: Spawn, log: SessionLog) -> None:
         self.latest = ""
+        self.first: asyncio.Future[HoldfastError | None] = asyncio.get_running_loop().create_future()
         self._channels = channels
         self._spawn = spawn
         self._log = log
@@ -50,12 +51,26 @@ class ConnectionFailures:
             self._causes[address] = cause
             self._diagnosed.set()
 
-    async def all_rejected(self, addresses: Sequence[str]) -> None:
-        """Returns when TLS prevents connections to all these addresses."""
+    async def _all_rejected(self, addresses: Sequence[str]) -> None:
         while not self._causes.keys() >= set(addresses):
             self._diagnosed.clear()
             await self._diagnosed.wait()
 
-    def tls_error(self) -> TlsError:
-        """The error for a session that `all_rejected`."""
-        return TlsError(Reason.INVALID, f"cannot connect to {self}")
+    def end_first_wait(self, problem: HoldfastError | None = None) -> None:
+        """Ends `wait_for_first`, if it has not ended: a node has answered."""
+        if not self.first.done():
+            self.first.set_result(problem)
+
+    async def wait_for_first(self, endpoints: Sequence[str], timeout_s: float, source: str) -> None:
+        """Waits for the first answer. Raises HoldfastError, at once if TLS fails at all endpoints."""
+        rejected = self._spawn(self._all_rejected(endpoints))
+        either: list[asyncio.Future[Any]] = [self.first, rejected]
+        await asyncio.wait(either, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        if not self.first.done():
+            if rejected.done():
+                raise TlsError(Reason.INVALID, f"cannot connect to {self}")
+            where = ", ".join(endpoints) + (f" ({source})" if source else "")
+            why = f": {self}" if str(self) else ""
+            raise error(Reason.DEADLINE, f"no node of {where} answered within {timeout_s:g} s{why}")
+        if problem := self.first.result():
+            raise problem

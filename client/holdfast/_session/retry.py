@@ -89,6 +89,8 @@ Decision = RetrySameNode | RetryOtherNode | RetryWithNewMap | GiveUp
 _FINAL = frozenset(
     {
         Reason.INVALID,
+        Reason.UNAUTHENTICATED,
+        Reason.PERMISSION_DENIED,
         Reason.CONDITION_FAILED,
         Reason.TOO_LATE,
         Reason.SEQUENCE_REUSED,

@@ -18,7 +18,7 @@ import random
 from collections.abc import Iterable
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 
 # About how long one replica of a shard serves all reads of a client that any replica may serve. Reads at the
@@ -45,6 +45,7 @@ class Router:
         one.
         """
         self.map = ShardMap(0, ())
+        self.is_restricted = False  # the map has only the namespaces that the user has rights to
         self.ready: set[int] = set()  # nodes with an open stream that have sent their welcome
         self._leaders: dict[int, int] = {}  # group -> node
         self._suspect: dict[int, tuple[float, int]] = {}  # node -> until when, failures in a row
@@ -64,6 +65,17 @@ class Router:
             return ()
         ahead = [shard for shard in self.map.shards if newer.group(shard.group) is None]
         return self._adopt(newer.overlaid(ahead) if ahead else newer, now)
+
+    def missing(self, namespace: str) -> HoldfastError:
+        """The error for a namespace that is not in the map."""
+        if self.is_restricted:
+            message = (
+                f"this user has no right to a namespace {namespace!r}, or there is none: ask an administrator"
+            )
+            return error(Reason.PERMISSION_DENIED, message, field="namespace")
+        return error(
+            Reason.UNKNOWN_NAMESPACE, f"the cluster has no namespace {namespace!r}", field="namespace"
+        )
 
     def forget_map(self) -> None:
         """Forgets all shards and leaders: in a new incarnation, epochs and group ids mean something else."""

@@ -80,7 +80,6 @@ class Session:
         self._connect_at = 0.0
         self._not_after = (0, b"")  # the last one and its encoding; writes of one turn share it
         self._closing: asyncio.Task[None] | None = None
-        self._first_welcome = self._loop.create_future()
         self._failures = ConnectionFailures(self.channels, self.spawn, self.log)
 
     # ---- life cycle ----
@@ -91,16 +90,8 @@ class Session:
         source: where the endpoints come from, for the error.
         """
         self.streams.endpoints = endpoints
-        self.spawn(self.streams.connect_any(self._first_welcome.done))
-        rejected = self.spawn(self._failures.all_rejected(endpoints))
-        await asyncio.wait([self._first_welcome, rejected], timeout=timeout_s, return_when="FIRST_COMPLETED")
-        if not self._first_welcome.done():
-            if rejected.done():
-                raise self._failures.tls_error()
-            where = ", ".join(endpoints) + (f" ({source})" if source else "")
-            why = f": {self._failures}" if str(self._failures) else ""
-            raise error(Reason.DEADLINE, f"no node of {where} answered within {timeout_s:g} s{why}")
-        self._first_welcome.result()
+        self.spawn(self.streams.connect_any(self._failures.first.done))
+        await self._failures.wait_for_first(endpoints, timeout_s, source)
 
     def check_usable(self) -> None:
         """Raises HoldfastError (refused) if the session is closed or belongs to another process."""
@@ -179,9 +170,8 @@ class Session:
         """Gives the call to the stream of the node that should answer it."""
         shard = self._shard_of(call)
         if shard is None:
-            message = f"the cluster has no namespace {call.namespace!r}"
-            unknown = error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
-            self._retry_or_fail(call, unknown, retry.FailedAttempt(unknown.reason, unknown.outcome))
+            unknown = retry.FailedAttempt(Reason.UNKNOWN_NAMESPACE, Outcome.REFUSED)
+            self._retry_or_fail(call, self.router.missing(call.namespace), unknown)
             return
         if call.level > LINEARIZABLE:
             node = self.router.reader_of(shard, now, call.tried)
@@ -230,9 +220,8 @@ class Session:
         try:
             self._identity.check(self.token, welcome.cluster_id, stream.address, welcome.incarnation)
         except HoldfastError as wrong:
-            if not self._first_welcome.done():
-                self._first_welcome.set_exception(wrong)
-                self._first_welcome.exception()  # marks it as retrieved: connect() may have given up already
+            if not self._failures.first.done():
+                self._failures.end_first_wait(wrong)
             elif self.streams.ready() == [stream]:  # no node of the session's own incarnation answers
                 self._follow_incarnation(stream.address, welcome)
             raise
@@ -244,8 +233,9 @@ class Session:
         now_ms = elapsed_ms()
         for stamp in welcome.stamps:
             self._group_clocks.learn(stamp.group, stamp.stamp_ms, now_ms)
-        if not self._first_welcome.done() and self.router.map.shards:
-            self._first_welcome.set_result(None)
+        self.router.is_restricted = welcome.restricted
+        if self.router.map.shards or welcome.restricted:
+            self._failures.end_first_wait()
         waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)
 
@@ -287,13 +277,15 @@ class Session:
         was_used = self.streams.remove(stream)
         if self.closed:
             return
+        if stream.rejection is not None:
+            self._failures.end_first_wait(stream.rejection)
         if not stream.was_welcomed:
             self._failures.not_connected(stream.address, why)
         elif was_used:
             self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
             lost = retry.connection_lost(why, sent=was_sent, is_write=call.level == WRITE)
-            self.on_failure(call, stream, lost)
+            self.on_failure(call, stream, stream.rejection or lost)
         self._retry_queue.flush()
         if was_used or not self.streams.ready():
             self.refresh_map()  # the node may have left the cluster
@@ -356,6 +348,9 @@ class Session:
             call.table.pop(call.sequence, None)
             return
         now = self._loop.time()
+        if failure.reason is Reason.UNAUTHENTICATED and self.channels.has_newer_token(stream.address):
+            stream.abandon("the API token has changed")
+            failure = error(Reason.STOPPED, failure.message)
         call.frame = None
         call.tried |= 1 << stream.node
         if failure.shards and failure.reason is not Reason.BUSY:  # BUSY: an undecided merge

@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 from holdfast._process import awake, dial_slots
 from holdfast._protocol import wire
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
-from holdfast._session.channels import EOF, BytesStream, describe
+from holdfast._session.channels import EOF, BytesStream, describe, refusal_of
 from holdfast._session.liveness import CHECK_INTERVAL_S, PeerLiveness
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served
@@ -91,6 +91,7 @@ class NodeStream:
         self.ready = False
         self.liveness = PeerLiveness()
         self.was_welcomed = False
+        self.rejection: HoldfastError | None = None  # the node does not know the caller
         self.is_connecting = False  # the node has not accepted the connection yet
         self.is_unreachable = False
         """The stream ended because the node did not answer. A new stream on this connection would fail
@@ -268,6 +269,8 @@ class NodeStream:
                 raise
         except Exception as exc:  # noqa: BLE001 - after any failure the calls are sent to other nodes
             self._why = self._why or describe(exc)
+            if (refusal := refusal_of(exc)) and refusal.reason is Reason.UNAUTHENTICATED:
+                self.rejection = refusal
         finally:
             await self._end(writer)
 

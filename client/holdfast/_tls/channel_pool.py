@@ -62,7 +62,7 @@ class ChannelPool:
             task = asyncio.ensure_future(known.channel.close(DRAIN_S))
             self._draining[task] = known.channel
             task.add_done_callback(self._draining.pop)
-        if credentials is None:
+        if credentials is None or address.startswith("unix:"):
             channel = grpc.aio.insecure_channel(address, self._options)
         else:
             ca, cert, key = credentials.pem

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Final, NamedTuple
 
 VARIABLES: Final = {
@@ -33,3 +34,9 @@ def from_environment() -> Tls | None:
     """What the variables say. None: none of them is set."""
     found = Tls(*(os.environ.get(variable) or None for variable in VARIABLES.values()))
     return found if any(found) else None
+
+
+def token_from_environment() -> str | Path:
+    """The API token that the variables give, or its file; '' if they give none."""
+    file = os.environ.get("HOLDFAST_TOKEN_FILE")
+    return os.environ.get("HOLDFAST_TOKEN") or (Path(file) if file else "")

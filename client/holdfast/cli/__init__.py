@@ -21,7 +21,7 @@ from holdfast.cli.lazy import load_on_use
 load_on_use(__name__, "context", "context_file", "failures", "suggestions")
 
 # The packages of the extra `cli`.
-_EXTRA = {"click", "rich", "tomlkit"}
+_EXTRA = {"click", "rich", "tomlkit", "cryptography", "fsspec"}
 
 
 def main() -> None:

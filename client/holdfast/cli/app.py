@@ -20,7 +20,9 @@ from click.shell_completion import CompletionItem
 import holdfast
 from holdfast._process.distribution import conflict
 from holdfast.cli import completion, context, failures
+from holdfast.cli.access import auth, history, role, token, user
 from holdfast.cli.admin import cluster, namespace, node, op, plan, shard
+from holdfast.cli.backup import command as backup
 from holdfast.cli.bench import command as bench
 from holdfast.cli.certs import command as certs
 from holdfast.cli.commands import EXIT_ERROR, WORDS, InterruptedCommandError, Noun, cluster_options, note
@@ -42,6 +44,8 @@ $ holdfast shard list
 
 # Command -> the module that registers it, and its line in `holdfast --help`.
 COMMANDS: dict[str, tuple[ModuleType, str]] = {
+    "auth": (auth, "Turns rights on, and shows who you are."),
+    "backup": (backup, "Creates, checks and restores backups."),
     "bench": (bench, "Measures the throughput and latency of the cluster."),
     "cas": (keys, "Writes a key if its revision matches (compare-and-set)."),
     "certs": (certs, "Makes a private CA and certificates for TLS."),
@@ -51,6 +55,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "del": (delete, "Deletes a key or a range of keys."),
     "dev": (dev, "Runs a cluster on this machine until Ctrl-C."),
     "get": (get, "Reads a key."),
+    "history": (history, "Shows who changed a key, when, and from what to what."),
     "incr": (keys, "Adds to a number and prints the result."),
     "load": (load, "Writes the keys in a JSON Lines or CSV file."),
     "namespace": (namespace, "Manages namespaces and their policies."),
@@ -58,13 +63,16 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "op": (op, "Lists, follows and cancels plans (splits, merges, moves)."),
     "plan": (plan, "Controls the planner, which changes shards automatically."),
     "put": (keys, "Writes a key."),
+    "role": (role, "Manages roles and their rights."),
     "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
     "scan": (scan, "Lists keys in order, with their values."),
     "serve": (serve, "Runs one node until SIGTERM or Ctrl-C."),
     "shard": (shard, "Lists and changes shards: key ranges and their replicas."),
     "shell": (shell, "Runs commands at a prompt, over one connection."),
+    "token": (token, "Manages API tokens."),
     "touch": (keys, "Changes the time to live of a key."),
     "txn": (txn, "Runs a transaction described in a JSON file."),
+    "user": (user, "Manages users and their roles."),
     "wal": (wal, "Reads the write-ahead log (WAL) of a node."),
     "watch": (watch, "Prints changes to keys as they happen."),
 }

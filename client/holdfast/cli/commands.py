@@ -18,13 +18,14 @@ import os
 import textwrap
 from collections.abc import Callable, Coroutine
 from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
 import holdfast
-from holdfast._tls.settings import VARIABLES, Tls
+from holdfast._tls.settings import VARIABLES, Tls, token_from_environment
 from holdfast.cli import context_file, suggestions
 from holdfast.cli.lazy import asyncio
 from holdfast.cli.parameters import SECONDS
@@ -193,7 +194,16 @@ class Options:
     @property
     def credentials(self) -> dict[str, Any]:
         """The arguments of `holdfast.connect` that say whom to trust and who is calling."""
-        return {"tls": self.tls}
+        return {"tls": self.tls, "api_token": self._api_token()}
+
+    def _api_token(self) -> str | Path:
+        if "token_file" in self.typed:
+            return Path(self.given["token_file"])
+        if not self.tls or self.endpoints.startswith("unix:"):
+            return ""
+        inherited = "" if "context" in self.typed else self.given.get("api_token", token_from_environment())
+        file = getattr(self.context, "token_file", None) if not inherited else None
+        return Path(file) if file else inherited
 
     @property
     def timeout_s(self) -> float:
@@ -270,7 +280,11 @@ def complete_context(_ctx: click.Context, _parameter: click.Parameter, typed: st
 
 
 def tls_options(function: Function) -> Function:
-    """--tls-ca, --tls-cert, --tls-key and --tls-server-name."""
+    """--tls-ca, --tls-cert, --tls-key, --tls-server-name and --token-file."""
+    function = click.option(
+        "--token-file", metavar="FILE", expose_value=False, callback=_store_as("token_file"),
+        help="File with your API token. Or set HOLDFAST_TOKEN.",
+    )(function)  # fmt: skip
     texts = {
         "server_name": ("NAME", "Name in the nodes' certificates, if not their host."),
         "key": ("FILE", "Key of the client certificate."),

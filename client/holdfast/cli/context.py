@@ -117,7 +117,7 @@ def add(
     """
     from holdfast._connect import find_credentials, parse_endpoints  # loads gRPC
 
-    tls = {field: _typed_tls(options, field) for field in Tls._fields}
+    tls = {field: _typed(options, f"tls_{field}") for field in Tls._fields}
     try:
         parse_endpoints(nodes)
         if any(tls.values()):
@@ -126,7 +126,12 @@ def add(
         raise click.UsageError(f"--{problem.message}".replace("--tls.", "--tls-")) from None
     if timeout is not None:
         SECONDS.convert(timeout, None, None)
-    wanted = {"endpoints": nodes, "namespace": namespace, "timeout": timeout}
+    wanted = {
+        "endpoints": nodes,
+        "namespace": namespace,
+        "timeout": timeout,
+        "token_file": _typed(options, "token_file"),
+    }
     wanted |= {f"tls_{field}": value for field, value in tls.items()}
     with context_file.changing() as document:
         tables = document.setdefault("contexts", {})
@@ -143,12 +148,12 @@ def add(
     _print(options, name, f"context {name} is stored")
 
 
-def _typed_tls(options: Options, field: str) -> str | None:
-    """A TLS option of the command line. Files get their full path: the context is used in other folders."""
-    if f"tls_{field}" not in options.typed:
+def _typed(options: Options, field: str) -> str | None:
+    """An option of the command line. Files get their full path: the context is used in other folders."""
+    if field not in options.typed:
         return None
-    value: str = options.given[f"tls_{field}"]
-    return (value if field == "server_name" else str(Path(value).expanduser().absolute())) or None
+    value: str = options.given[field]
+    return (value if field == "tls_server_name" else str(Path(value).expanduser().absolute())) or None
 
 
 def _print(options: Options, name: str, text: str) -> None:

@@ -6,7 +6,7 @@
     endpoints = "10.0.0.1:7400,10.0.0.2:7400"
     namespace = "devices"        # optional: the default of -n
     timeout = "10s"              # optional: the default of --timeout
-    tls_ca = "/etc/ca.crt"       # optional, as tls_cert, tls_key and tls_server_name
+    tls_ca = "/etc/ca.crt"       # optional, as tls_cert, tls_key, tls_server_name and token_file
 
 The file is $HOLDFAST_CONFIG, or holdfast/config.toml in $XDG_CONFIG_HOME or ~/.config. A change keeps
 everything else in it, and replaces it at once: another command reads the old or the new file.
@@ -37,6 +37,7 @@ class Context(NamedTuple):
     tls_cert: str | None = None
     tls_key: str | None = None
     tls_server_name: str | None = None
+    token_file: str | None = None
 
     @property
     def timeout_s(self) -> float | None:

@@ -82,6 +82,11 @@ class CacheStub:
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.TxnRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cache__pb2.TxnResponse.FromString,
                 _registered_method=True)
+        self.History = channel.unary_unary(
+                '/holdfast.v1.Cache/History',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.HistoryRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.HistoryResponse.FromString,
+                _registered_method=True)
 
 
 class CacheServicer:
@@ -151,6 +156,13 @@ class CacheServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def History(self, request, context):
+        """The changes of a key that its shard's change history still has.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_CacheServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -198,6 +210,11 @@ def add_CacheServicer_to_server(servicer, server):
                     servicer.Txn,
                     request_deserializer=holdfast_dot_v1_dot_cache__pb2.TxnRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cache__pb2.TxnResponse.SerializeToString,
+            ),
+            'History': grpc.unary_unary_rpc_method_handler(
+                    servicer.History,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.HistoryRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.HistoryResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -446,6 +463,33 @@ class Cache:
             '/holdfast.v1.Cache/Txn',
             holdfast_dot_v1_dot_cache__pb2.TxnRequest.SerializeToString,
             holdfast_dot_v1_dot_cache__pb2.TxnResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def History(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Cache/History',
+            holdfast_dot_v1_dot_cache__pb2.HistoryRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.HistoryResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -54,6 +54,8 @@ class CacheStub:
     Touch: _grpc.UnaryUnaryMultiCallable[_cache_pb2.TouchRequest, _cache_pb2.TouchResponse]
     Scan: _grpc.UnaryUnaryMultiCallable[_cache_pb2.ScanRequest, _cache_pb2.ScanResponse]
     Txn: _grpc.UnaryUnaryMultiCallable[_cache_pb2.TxnRequest, _cache_pb2.TxnResponse]
+    History: _grpc.UnaryUnaryMultiCallable[_cache_pb2.HistoryRequest, _cache_pb2.HistoryResponse]
+    """The changes of a key that its shard's change history still has."""
 
 @_typing.type_check_only
 class CacheAsyncStub(CacheStub):
@@ -81,6 +83,8 @@ class CacheAsyncStub(CacheStub):
     Touch: _aio.UnaryUnaryMultiCallable[_cache_pb2.TouchRequest, _cache_pb2.TouchResponse]  # type: ignore[assignment]
     Scan: _aio.UnaryUnaryMultiCallable[_cache_pb2.ScanRequest, _cache_pb2.ScanResponse]  # type: ignore[assignment]
     Txn: _aio.UnaryUnaryMultiCallable[_cache_pb2.TxnRequest, _cache_pb2.TxnResponse]  # type: ignore[assignment]
+    History: _aio.UnaryUnaryMultiCallable[_cache_pb2.HistoryRequest, _cache_pb2.HistoryResponse]  # type: ignore[assignment]
+    """The changes of a key that its shard's change history still has."""
 
 class CacheServicer(metaclass=_abc_1.ABCMeta):
     """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
@@ -159,6 +163,14 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         request: _cache_pb2.TxnRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.TxnResponse, _abc.Awaitable[_cache_pb2.TxnResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def History(
+        self,
+        request: _cache_pb2.HistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cache_pb2.HistoryResponse, _abc.Awaitable[_cache_pb2.HistoryResponse]]:
+        """The changes of a key that its shard's change history still has."""
 
 def add_CacheServicer_to_server(servicer: CacheServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -140,6 +140,10 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     """A defect in the server. Report it with the message."""
     REASON_LEADERSHIP_LOST: _Reason.ValueType  # 22
     """The replica lost its leadership while the write was in progress."""
+    REASON_UNAUTHENTICATED: _Reason.ValueType  # 23
+    """The caller has no valid API token, and no certificate of a user."""
+    REASON_PERMISSION_DENIED: _Reason.ValueType  # 24
+    """No role of the caller permits this. Says nothing about whether the key or namespace exists."""
 
 class Reason(_Reason, metaclass=_ReasonEnumTypeWrapper):
     """Why an operation failed, for programs to compare."""
@@ -197,6 +201,10 @@ REASON_INTERNAL: Reason.ValueType  # 21
 """A defect in the server. Report it with the message."""
 REASON_LEADERSHIP_LOST: Reason.ValueType  # 22
 """The replica lost its leadership while the write was in progress."""
+REASON_UNAUTHENTICATED: Reason.ValueType  # 23
+"""The caller has no valid API token, and no certificate of a user."""
+REASON_PERMISSION_DENIED: Reason.ValueType  # 24
+"""No role of the caller permits this. Says nothing about whether the key or namespace exists."""
 Global___Reason: _TypeAlias = Reason  # noqa: Y015
 
 @_typing.final

@@ -50,6 +50,7 @@ class Hello(NamedTuple):
     program_level: int = 0
     tls: str = ""
     insecure: bool = False
+    call_proof: bytes = b""
 
 
 class Goodbye(NamedTuple):

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
-from holdfast.units import Units
+from holdfast.units import HASH_BYTES, Units
 from holdfast.v1 import types_pb2
 
 from holdfast_node import feature_levels, limits
@@ -31,6 +31,7 @@ from holdfast_node.cache.encoding.operations import (
     decode_operations,
     decode_plain_puts,
 )
+from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import (
     INT64_MAX,
     Op,
@@ -42,10 +43,12 @@ from holdfast_node.v1 import command_pb2 as stored
 # Kinds of entries: the first byte of an entry. Numbers are never reused.
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
-RAISE_LEVEL = 9
+RAISE_LEVEL, RESTORE_KEYS = 9, 10
 VERSION = 1
 # The version of a BATCH for a hashed namespace.
 PLACED_VERSION = 2
+# The version of a BATCH in which a run has an author.
+AUTHORED_VERSION = 3
 _CONTAINER = struct.Struct("<BBQ")
 
 
@@ -59,6 +62,31 @@ class Run(NamedTuple):
     session: bytes
     answered_below: int
     operations: Sequence[bytes]
+    author: str = ""
+
+
+class RestoredKeys(NamedTuple):
+    """Keys of a backup; see RestoreKeys in command.proto."""
+
+    places: Sequence[bytes]
+    records: Sequence[bytes]
+    stamp_ms: int
+    revision: int
+
+    def checked(self) -> RestoredKeys:
+        """Raises ValueError unless every replica can store them."""
+        places, records = list(map(len, self.places)), list(map(len, self.records))
+        if len(places) != len(records) or len(places) > limits.ENTRY_KEYS_MAX:
+            raise ValueError(f"each place needs one record, and there may be {limits.ENTRY_KEYS_MAX}")
+        if not bool(places) <= self.revision <= INT64_MAX // 2:
+            raise ValueError(f"revision {self.revision} is out of range")
+        if places and not (
+            0 < min(places) <= max(places) <= HASH_BYTES + limits.KEY_BYTES_MAX
+            and HEADER_BYTES <= min(records) <= max(records) <= HEADER_BYTES + limits.VALUE_BYTES_MAX
+            and sum(places) + sum(records) <= limits.VALUE_BYTES_MAX + 64 * limits.KIB
+        ):
+            raise ValueError("a key or a value has an impossible length, or they are too large together")
+        return self
 
 
 class Entry(NamedTuple):
@@ -74,6 +102,7 @@ class Entry(NamedTuple):
     seal: Seal | None = None
     plan: int = 0
     level: int = 0
+    restored: RestoredKeys | None = None
 
 
 # ---- entries -----------------------------------------------------------------------------------------
@@ -83,12 +112,20 @@ def encode_batch(stamp_ms: int, runs: Iterable[Run], units: Units | None = None)
     """An entry of client operations, as they were received. units: those of a hashed namespace."""
     batch = stored.Batch()
     add = batch.runs.add
-    for session, answered_below, operations in runs:
-        add(session=session, answered_below=answered_below, operations=operations)
-    if units is None:
-        return _CONTAINER.pack(BATCH, VERSION, stamp_ms) + batch.SerializeToString()
-    batch.units.CopyFrom(units_message(units))
-    return _CONTAINER.pack(BATCH, PLACED_VERSION, stamp_ms) + batch.SerializeToString()
+    version = VERSION if units is None else PLACED_VERSION
+    for session, answered_below, operations, author in runs:
+        run = add(session=session, answered_below=answered_below, operations=operations)
+        if author:
+            run.author, version = author, AUTHORED_VERSION
+    if units is not None:
+        batch.units.CopyFrom(units_message(units))
+    return _CONTAINER.pack(BATCH, version, stamp_ms) + batch.SerializeToString()
+
+
+def encode_restored(stamp_ms: int, keys: RestoredKeys) -> bytes:
+    """An entry with keys of a backup. Raises ValueError."""
+    payload = stored.RestoreKeys(**keys.checked()._asdict()).SerializeToString()
+    return _CONTAINER.pack(RESTORE_KEYS, VERSION, stamp_ms) + payload
 
 
 def encode_touch(stamp_ms: int, keys: Iterable[bytes]) -> bytes:
@@ -233,6 +270,18 @@ def _placed_batch(stamp_ms: int, payload: bytes) -> Entry:
     return _batch(stamp_ms, payload)._replace(units=units_of(stored.Batch.FromString(payload).units))
 
 
+def _authored_batch(stamp_ms: int, payload: bytes) -> Entry:
+    batch = stored.Batch.FromString(payload)
+    runs = [Run(run.session, run.answered_below, run.operations, run.author) for run in batch.runs]
+    return Entry(BATCH, stamp_ms, runs, units_of(batch.units) if batch.HasField("units") else None)
+
+
+def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:
+    found = stored.RestoreKeys.FromString(payload)
+    keys = RestoredKeys(list(found.places), list(found.records), found.stamp_ms, found.revision)
+    return Entry(RESTORE_KEYS, stamp_ms, restored=keys.checked())
+
+
 def _touch_samples(stamp_ms: int, payload: bytes) -> Entry:
     return Entry(TOUCH_SAMPLES, stamp_ms, keys=stored.TouchSamples.FromString(payload).keys)
 
@@ -285,6 +334,8 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (ABORT, VERSION): _abort,
     (UNSEAL, VERSION): _unseal,
     (RAISE_LEVEL, VERSION): _raise_level,
+    (BATCH, AUTHORED_VERSION): _authored_batch,
+    (RESTORE_KEYS, VERSION): _restore_keys,
 }
 
 

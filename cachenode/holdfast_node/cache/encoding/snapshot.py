@@ -15,14 +15,14 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from google.protobuf.message import DecodeError as WireError
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
 from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
-from holdfast_node.cache.keyspace.history import ClosedLine, change_of
+from holdfast_node.cache.keyspace.history import ClosedLine, author_of, change_of, with_author
 from holdfast_node.cache.keyspace.inherited_events import Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Policy
@@ -128,6 +128,12 @@ class Image:
             sha256=seal.digest(),
         )
         yield pb.Chunk(tail=tail).SerializeToString()
+
+    def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
+        """Instead of `chunks`: only the keys and their records, in order and in pieces of the same size."""
+        self._events = []
+        for records in self._buckets_read():
+            yield from ((chunk.records.keys, chunk.records.records) for chunk in _record_chunks(records))
 
     def _parts(self) -> Iterator[pb.Chunk]:
         yield pb.Chunk(head=self._head())
@@ -251,13 +257,17 @@ def _event_chunks(line: int, pieces: list[Piece]) -> Iterator[pb.Chunk]:
         events.reverse()
         while events:  # frees each event after it was read
             event = events.pop()
-            kind, key, revision, record, previous, count = event
+            kind, key, revision, record, previous, count = event[:6]
             if looked >= _EVENTS_PER_CHUNK or (part.events and size + count > CHUNK_BYTES_MAX):
                 yield pb.Chunk(events=part)
                 part, size, looked = pb.Events(line=line), 0, 0
             looked += 1
             if key in piece.keys:
-                part.events.add(kind=kind, key=key, revision=revision, record=record, previous=previous)
+                added = part.events.add(
+                    kind=kind, key=key, revision=revision, record=record, previous=previous
+                )
+                if len(event) > 6:
+                    added.author, added.stamp_ms = author_of(event)
                 size += count
     if part.events:
         yield pb.Chunk(events=part)
@@ -421,6 +431,8 @@ class Builder:
             if event.revision < (line.events[-1][2] if line.events else line.oldest_revision + 1):
                 raise ValueError("events are not in order")
             change = change_of(event.kind, key, event.revision, record, previous)
+            if event.author:
+                change = with_author(change, (event.author, event.stamp_ms))
             if closed is None:
                 history.add(change)
             else:

@@ -90,8 +90,17 @@ def change_of(kind: int, key: bytes, revision: int, record: bytes | None, previo
 
 def event_of(change: Change) -> Event:
     """An event in the form that watchers receive."""
-    kind, key, revision, record, previous, _ = change
-    return Event(kind, key, revision, record, previous)
+    return Event(change[0], change[1], change[2], change[3], change[4])
+
+
+def with_author(change: Change, author: tuple[str, int]) -> Change:
+    """Adds who made a change, and when."""
+    return (*change[:5], change[5] + EVENT_OVERHEAD_BYTES + len(author[0]), author)
+
+
+def author_of(change: Change) -> tuple[str, int]:
+    """Who made a change, and when; ('', 0) if that was not kept."""
+    return next(iter(change[6:]), ("", 0))
 
 
 class RemainingEvents(NamedTuple):
@@ -176,6 +185,12 @@ class History:
         """Adds the newest event."""
         self.events.append(event)
         self.byte_count += event[5]
+
+    def sign(self, first: int, author: tuple[str, int]) -> None:
+        """Adds the author to the events from position `first` on, except to expiries and evictions."""
+        for event in reversed([self.events.pop() for _ in range(first, len(self.events))]):
+            self.byte_count -= event[5]
+            self.add(event if event[0] in (EXPIRED, EVICTED) else with_author(event, author))
 
     def add_closed(self, line: ClosedLine) -> None:
         """Adds a closed line after the present ones."""

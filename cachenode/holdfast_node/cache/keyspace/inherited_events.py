@@ -18,8 +18,8 @@ from holdfast.units import EVERYWHERE
 # An event in the history: the fields of history.Event, then its size as counted against history_bytes. It is
 # a plain tuple because the garbage collector stops tracking those. It tracks named tuples for ever, and there
 # may be a million. The size is stored because computing it again from the three objects takes three times as
-# long as everything else.
-Change = tuple[int, bytes, int, bytes | None, bytes | None, int]
+# long as everything else. If the author is kept, it follows with the entry's stamp.
+Change = tuple[int, bytes, int, bytes | None, bytes | None, int, *tuple[tuple[str, int], ...]]
 
 
 class Piece(NamedTuple):

@@ -222,10 +222,12 @@ class PlacementAdmin:
 
     async def _list_namespaces(self, leading: Leading, _: Any) -> Any:
         state = leading.state
+        grants = self._served.caller(leading.context).grants("Placement/ListNamespaces")
         return pb.ListNamespacesResponse(
             namespaces=[
                 placement_convert.namespace_message(space, state.row(name), leading.loads.shards)
                 for name, space in sorted(state.namespaces.items())
+                if grants.may_monitor or grants.administers(name) or b"" in grants.to_keys(name).read
             ]
         )
 

@@ -12,7 +12,7 @@ import asyncio
 import dataclasses
 import logging
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import grpc
 from holdfast._shard_messages import map_of
@@ -104,7 +104,7 @@ def _has_news(path: Path) -> bool:
         return False
 
 
-async def _kept_address(channel: grpc.aio.Channel, incarnation: int) -> str:
+async def _kept_address(channel: grpc.aio.Channel, incarnation: int, metadata: Any) -> str:
     """The address that the cluster has stored for this node. Empty if unknown."""
     call = channel.unary_unary(
         LIST_METHOD,
@@ -112,7 +112,7 @@ async def _kept_address(channel: grpc.aio.Channel, incarnation: int) -> str:
         response_deserializer=pb.ListNodesResponse.FromString,
     )
     try:
-        nodes = (await call(pb.ListNodesRequest(), timeout=TIMEOUT_S)).nodes
+        nodes = (await call(pb.ListNodesRequest(), timeout=TIMEOUT_S, metadata=metadata)).nodes
     except grpc.aio.AioRpcError:
         return ""
     return next((node.address for node in nodes if node.incarnation == incarnation), "")
@@ -136,6 +136,8 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
         peer_port=config.advertised_peer_port,
     )
     problem = ""
+    sends_token = config.join_token and config.tls_mode == "require"
+    metadata = [("authorization", f"Bearer {config.join_token}")] if sends_token else []
     channels = Forwarder(NodeCertificates(config) if config.tls is not None else None)
     try:
         for _ in range(ATTEMPTS):
@@ -146,14 +148,17 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
                 response_deserializer=pb.JoinClusterResponse.FromString,
             )
             if is_known:
-                request.address = await _kept_address(channel, incarnation) or config.advertise
+                request.address = await _kept_address(channel, incarnation, metadata) or config.advertise
             try:
                 if config.cluster_id:
-                    _check_cluster(config, await channel.unary_unary(MAP_METHOD)(b"", timeout=TIMEOUT_S))
-                answer: pb.JoinClusterResponse = await call(request, timeout=TIMEOUT_S)
+                    get_map = channel.unary_unary(MAP_METHOD)
+                    _check_cluster(config, await get_map(b"", timeout=TIMEOUT_S, metadata=metadata))
+                answer: pb.JoinClusterResponse = await call(request, timeout=TIMEOUT_S, metadata=metadata)
             except grpc.aio.AioRpcError as failure:
                 problem = str(errors.from_peer(failure, is_write=False))
                 cause = await channels.diagnose(config.join, failure.details() or "")
+                if failure.code() in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
+                    cause = "the cluster has rights: set HOLDFAST_JOIN_TOKEN to the token of an administrator"
                 if cause or failure.code() in _FINAL:
                     raise JoinRefusedError(
                         f"this node cannot join through {config.join}: {cause or problem}"

@@ -20,9 +20,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import grpc
+from google.protobuf.message_factory import GetMessageClass
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
-from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1 import access_pb2, backup_pb2, placement_pb2
 from holdfast_raft.errors import NoQuorum, NotLeader, RaftError, Stopped, Unknown
 
 from holdfast_node.node.node import NodeCore
@@ -32,16 +33,20 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import PlacementController
 from holdfast_node.placement.policies.reported_loads import Loads
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.rpc.callbacks import result_of
 from holdfast_node.rpc.forward import Forwarder, was_forwarded
 from holdfast_node.rpc.placement import convert as placement_convert
 from holdfast_node.rpc.service_context import ServiceContext
 
-METHOD = "/holdfast.v1.Placement/"
+_METHODS = {
+    method.name: method
+    for module in (placement_pb2, access_pb2, backup_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+}
 TIMEOUT_S = 10.0
 CONFIRMED_WITHIN_S = 1.0
-_READS = frozenset(
-    ("ListPlans", "GetPlan", "ListNamespaces", "GetPlanning", "ExplainPlanning", "ListNodes", "GetUpgrade")
-)
+_READS = frozenset(name for name in _METHODS if name.startswith(("Get", "List", "Explain")))
 _REPEATABLE = _READS | {"JoinCluster"}
 """JoinCluster is idempotent: a node that joins again with the same incarnation gets the same answer."""
 _NO_ANSWER = frozenset((Reason.LEADERSHIP_LOST, Reason.DEADLINE))
@@ -60,6 +65,7 @@ class Leading(NamedTuple):
     state: PlacementState
     loads: Loads
     now_ms: int
+    context: Any = None  # of the gRPC call
 
 
 Handler = Callable[[Leading, Any], Awaitable[Any]]
@@ -77,7 +83,7 @@ class LeaderCalls:
         self, name: str, act: Handler, if_unknown: Callable[[], Any] | None = None
     ) -> grpc.RpcMethodHandler[Any, Any]:
         """The handler of a method. if_unknown: answers here if the leader's version lacks the method."""
-        request, response = getattr(pb, f"{name}Request"), getattr(pb, f"{name}Response")
+        request, response = map(GetMessageClass, (_METHODS[name].input_type, _METHODS[name].output_type))
 
         async def handle(message: Any, context: Any) -> Any:
             placement_convert.take_text(message)
@@ -89,7 +95,7 @@ class LeaderCalls:
                 leading = await self.confirmed()
                 if leading is not None:
                     try:
-                        return await act(leading, message)
+                        return await act(leading._replace(context=context), message)
                     except (
                         HoldfastError
                     ) as refused:  # the group was sealed in the meantime; its successor answers
@@ -131,7 +137,7 @@ class LeaderCalls:
         try:
             # A running barrier round may last longer than the deadlines of its reads.
             async with asyncio.timeout(CONFIRMED_WITHIN_S):
-                result = await _result_of(partial(controller.replica.barrier, CONFIRMED_WITHIN_S))
+                result = await result_of(partial(controller.replica.barrier, CONFIRMED_WITHIN_S))
         except TimeoutError:
             result = NoQuorum(f"no majority has confirmed its leader within {CONFIRMED_WITHIN_S} s")
         leading = self._leading()  # None if it has lost its leadership, or the group was sealed
@@ -184,7 +190,7 @@ class LeaderCalls:
             try:
                 return await self._forwarder.call(
                     address,
-                    METHOD + name,
+                    f"/{_METHODS[name].containing_service.full_name}/{name}",
                     message,
                     response.FromString,
                     timeout_s=timeout_s,
@@ -206,7 +212,7 @@ class LeaderCalls:
         if dry_run:
             result: Any = leading.state.preview(command)
         else:
-            result = await _result_of(partial(leading.controller.replica.propose, command))
+            result = await result_of(partial(leading.controller.replica.propose, command))
         if isinstance(result, RaftError):
             outcome = Outcome.UNKNOWN if isinstance(result, Unknown) else Outcome.REFUSED
             reason = Reason.LEADERSHIP_LOST if outcome is Outcome.UNKNOWN else Reason.NO_QUORUM
@@ -217,13 +223,6 @@ class LeaderCalls:
         if not dry_run:
             leading.controller.reconcile()
         return result
-
-
-async def _result_of(ask: Callable[[Callable[[Any], None]], None]) -> Any:
-    """Waits for the result that `ask` passes to its callback."""
-    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    ask(lambda result: None if future.done() else future.set_result(result))
-    return await future
 
 
 def _asks_elsewhere(refused: HoldfastError) -> bool:

@@ -147,7 +147,7 @@ class AddressUpdates:
             response_deserializer=response.FromString,
         )
         try:
-            return await call(request, timeout=TIMEOUT_S)
+            return await call(request, timeout=TIMEOUT_S, metadata=self._channels.metadata())
         except grpc.aio.AioRpcError as failure:
             why = str(errors.from_peer(failure, is_write=False))
             if logs_refusals and why != self._last_refusal:

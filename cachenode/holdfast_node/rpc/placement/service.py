@@ -89,31 +89,39 @@ class PlacementService:
         )
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 
-    async def get_map(self, request: pb.GetMapRequest, _: Any) -> pb.GetMapResponse:
-        routing = self._served.routing
-        if request.namespace and request.namespace not in routing.map.namespaces():
+    async def get_map(self, request: pb.GetMapRequest, context: Any) -> pb.GetMapResponse:
+        routing, caller = self._served.routing, self._served.caller(context)
+        shards = caller.visible(routing.live_map())
+        if request.namespace and request.namespace not in shards.namespaces():
+            caller.enter(request.namespace)
             raise routing.unknown_namespace(request.namespace)
         return pb.GetMapResponse(
             cluster_id=self._served.cluster_id,
-            map=map_message(routing.live_map(), request.namespace),
+            map=map_message(shards, request.namespace),
             placement=shard_message(self._core.placement_entry()),
         )
 
-    async def watch_map(self, request: pb.WatchMapRequest, _: Any) -> AsyncIterator[pb.WatchMapResponse]:
+    async def watch_map(
+        self, request: pb.WatchMapRequest, context: Any
+    ) -> AsyncIterator[pb.WatchMapResponse]:
         """Sends the map now, and again whenever its epoch changes."""
         sent_epoch = -1
         news = asyncio.Event()
+        caller = self._served.caller(context)
         self._core.metadata_listeners.add(news.set)
+        self._served.gate.listeners.add(news.set)
         try:
             while not self._served.closing:
                 news.clear()
+                caller.grants("Placement/WatchMap")
                 if self._core.routing.map.epoch != sent_epoch:
                     sent_epoch = self._core.routing.map.epoch
-                    shards = map_message(self._served.routing.live_map(), request.namespace)
+                    shards = map_message(caller.visible(self._served.routing.live_map()), request.namespace)
                     yield pb.WatchMapResponse(cluster_id=self._served.cluster_id, map=shards)
                 await news.wait()
         finally:
             self._core.metadata_listeners.discard(news.set)
+            self._served.gate.listeners.discard(news.set)
 
     async def list_nodes(self, request: pb.ListNodesRequest, context: Any) -> pb.ListNodesResponse:
         """All nodes as this node sees them, with the data of the placement group if its leader answers."""

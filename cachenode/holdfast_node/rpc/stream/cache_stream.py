@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -33,6 +33,7 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.op import GET, SCAN, Op
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.access.callers import Caller
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.stream.answers import Answers, Frame, Reply
 from holdfast_node.rpc.stream.unsent import SHARED
@@ -101,6 +102,7 @@ class CacheStream:
     def __init__(self, served: ServiceContext, context: Any) -> None:
         self._served = served
         self._context = context
+        self._caller = served.caller(context)
         self._session = b""
         self._open: set[Frame] = set()
         self._over = False
@@ -183,14 +185,20 @@ class CacheStream:
         return None
 
     def _welcome(self) -> pb.Welcome:
+        """Raises HoldfastError, which ends the stream, for an unknown caller and before a restore."""
         served = self._served
+        shards = self._caller.visible(served.routing.live_map())
+        if closed := served.gate.closed(""):
+            raise closed
         return pb.Welcome(
             cluster_id=served.cluster_id,
             node=served.node,
-            map=_map_message(served.routing.live_map()),
+            map=_map_message(shards),
+            restricted=served.gate.enabled and not self._caller.grants("Cache/Stream").may_monitor,
             stamps=[
                 pb.GroupStamp(group=shard.entry.group, stamp_ms=served.stamp_ms(shard))
                 for shard in served.routing.local_shards()
+                if not served.gate.enabled or shards.group(shard.entry.group)
             ],
             frames_in_flight_max=limits.FRAMES_IN_FLIGHT_MAX,
             answers_pings=True,
@@ -240,7 +248,16 @@ class CacheStream:
         sole = self._served.routing.sole(namespace)
         only = None if sole is None else Part(sole)
         parts: dict[int, Part] = {}
-        for data, op in zip(raw.operations, ops, strict=True):
+        pairs: Iterable[tuple[bytes, Op | DecodeError]] = zip(raw.operations, ops, strict=True)
+        if self._served.gate.is_active:
+            caller, skip = self._caller.of_frame(raw.forwarded_for), self._served.key_offset(namespace)
+            try:
+                if not caller.enter(namespace).permit_all(ops, skip):
+                    pairs = self._permitted(caller, namespace, pairs, frame)
+            except HoldfastError as problem:
+                self._refuse(frame, convert.sequences_of(raw.operations), problem)
+                return
+        for data, op in pairs:
             if isinstance(op, DecodeError):
                 self._refuse(frame, convert.sequences_of((data,)), convert.refusal_of(op))
                 continue
@@ -256,6 +273,19 @@ class CacheStream:
         deadline = frame.began + timeout_ms / 1000
         for part in parts.values() if only is None else (only,):
             self._ask(part, raw, frame, deadline)
+
+    def _permitted(
+        self, caller: Caller, namespace: str, pairs: Iterable[tuple[bytes, Op | DecodeError]], frame: Frame
+    ) -> Iterator[tuple[bytes, Op | DecodeError]]:
+        """Refuses the operations that the caller has no right to, and yields the others."""
+        for data, op in pairs:
+            if isinstance(op, Op):
+                try:
+                    caller.check(namespace, op, self._served.key_offset(namespace))
+                except HoldfastError as problem:
+                    self._refuse(frame, (op.sequence,), problem)
+                    continue
+            yield data, op
 
     def _part(self, parts: dict[int, Part], namespace: str, op: Op, frame: Frame) -> Part | None:
         """The part for the shard that serves the operation. None: the operation was refused."""
@@ -278,16 +308,29 @@ class CacheStream:
         owed = 0
         if any(map(answers_values, part.ops)):
             owed = self._set_aside(part, frame)
-        if part.ops:
-            wrote = self._wrote(frame, shard, part.ops, owed)
-            writes = shard.write(self._session, raw.answered_below, part.writes, part.ops, deadline, wrote)
-            for how, ops in part.after.items():
-                self._read(shard, how, ops, raw, frame, deadline, writes)
-        else:  # includes the case that all writes were refused
-            for how, ops in part.after.items():
-                self._read(shard, how, ops, raw, frame, deadline, None)
+        writes = (
+            self._propose(part, raw, self._wrote(frame, shard, part.ops, owed), deadline)
+            if part.ops
+            else None
+        )
+        for how, ops in part.after.items():
+            self._read(shard, how, ops, raw, frame, deadline, writes)
         for how, ops in part.reads.items():
             self._read(shard, how, ops, raw, frame, deadline, None)
+
+    def _propose(
+        self, part: Part, raw: private.RawStreamRequest, done: WriteDone, deadline: float
+    ) -> Write | None:
+        """Passes the writes to their shard. None: they were refused."""
+        shard, author = part.shard, ""
+        if self._served.gate.is_active:
+            caller, namespace = self._caller.of_frame(raw.forwarded_for), shard.entry.namespace
+            try:
+                done, author = caller.writing(namespace, part.ops, self._served.key_offset(namespace), done)
+            except HoldfastError as problem:
+                done(problem, shard.group.applied_index)
+                return None
+        return shard.write(self._session, raw.answered_below, part.writes, part.ops, deadline, done, author)
 
     def _set_aside(self, part: Part, frame: Frame) -> int:
         """Reserves memory for the values that writes will return, and refuses writes for which there is none.

@@ -31,6 +31,7 @@ from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.op import SCAN, Op
 from holdfast_node.cache.sessions import value_bytes
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.access.callers import Caller
 from holdfast_node.rpc.forward import was_forwarded
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.stream.answers import client_result
@@ -107,6 +108,7 @@ class _Call:
     __slots__ = (
         "asked",
         "began",
+        "caller",
         "context",
         "deadline",
         "forwarded",
@@ -122,7 +124,10 @@ class _Call:
         "unresponsive_since",
     )
 
-    def __init__(self, asked: Asked, session: bytes, now: float, timeout_s: float, context: Any) -> None:
+    def __init__(
+        self, asked: Asked, session: bytes, now: float, timeout_s: float, context: Any, caller: Caller
+    ) -> None:
+        self.caller = caller
         self.asked = asked
         self.context = context
         self.session = session
@@ -159,7 +164,10 @@ class Unary:
 
     async def ask(self, asked: Asked, timeout_s: float, context: Any) -> Answered:
         """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
-        call = _Call(asked, asked.session or self._session, self._served.now(), timeout_s, context)
+        caller = self._served.caller(context)
+        if self._served.gate.is_active:
+            caller.enter(asked.namespace)
+        call = _Call(asked, asked.session or self._session, self._served.now(), timeout_s, context, caller)
         if asked.token is not None:
             call.token = convert.token_of(asked.token, self._served.cluster_id, self._served.incarnation)
         if not call.is_write or asked.session:
@@ -195,6 +203,8 @@ class Unary:
             operation.not_after_ms = 1  # a placeholder for the decoder; `_stamp` sets it
         try:
             op = _decoded(operation.SerializeToString(), units)
+            if self._served.gate.is_active:
+                call.caller.check(namespace, op, self._served.key_offset(namespace))
             found = routing.locate_operation(namespace, op, whole=op.kind != SCAN)
             if isinstance(found, HoldfastError) and not (found.reason is Reason.WRONG_SHARD and found.shards):
                 raise found
@@ -257,6 +267,7 @@ class Unary:
             token=call.asked.token,
             answered_below=self._answered_below(call),
             timeout_ms=max(1, int(1000 * (call.deadline - now))),
+            forwarded_for=call.caller.vouched() if served.gate.is_active else "",
         )
         answers, result = await self._peers.ask(
             address, call.session, request, deadline=call.deadline, is_write=call.is_write
@@ -303,7 +314,9 @@ class Unary:
 
         op = _decoded(data, shard.entry.units)
         set_aside(shard, op, call.context)
-        shard.write(call.session, self._answered_below(call), [data], [op], call.deadline, done)
+        namespace = call.asked.namespace
+        recording = call.caller.writing(namespace, [op], self._served.key_offset(namespace), done)
+        shard.write(call.session, self._answered_below(call), [data], [op], call.deadline, *recording)
         outcome, applied_index = await future
         self._served.traffic.writes += 1
         if isinstance(outcome, HoldfastError):

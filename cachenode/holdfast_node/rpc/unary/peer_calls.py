@@ -193,7 +193,8 @@ class PeerCalls:
             async with asyncio.timeout(max(0.0, deadline - self._now())):
                 turns, stream = await self._turn(address, session)
                 if stream is None:
-                    stream = PeerStream(self._forwarder.channel(address).stream_stream(STREAM)(), self._now)
+                    start = self._forwarder.channel(address).stream_stream(STREAM)
+                    stream = PeerStream(start(metadata=self._forwarder.metadata()), self._now)
                     await stream.open(session, self._welcome_reads(address))
                     for stamp in stream.welcome.stamps:
                         self.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * self._now())

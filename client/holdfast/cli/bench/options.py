@@ -117,7 +117,9 @@ def plan_of(options: Options, values: dict[str, Any]) -> Plan:
         raise click.UsageError("--level and --bound need gets, and this mix has none: set --get")
     return Plan(
         endpoints=options.endpoints,
-        **options.credentials,
+        tls=options.tls,
+        api_token=token if isinstance(token := options.credentials["api_token"], str) else "",
+        token_file="" if isinstance(token, str) else str(token),
         timeout_s=options.timeout_s,
         namespace=values["namespace"],
         weights=weights,

@@ -44,6 +44,7 @@ class Plan(NamedTuple):
         zipf: exponent of the keys' popularity. 0: all keys are equally popular.
         fills: whether all keys are written before the load starts.
         tls: as for `holdfast.connect`.
+        api_token, token_file: the token, or else the name of its file; empty: none.
         share: number of this process, from 0 ...
         shares: ... of this many.
     """
@@ -68,6 +69,8 @@ class Plan(NamedTuple):
     seed: int
     fills: bool
     tls: Tls | bool = False
+    api_token: str = ""
+    token_file: str = ""
     share: int = 0
     shares: int = 1
 

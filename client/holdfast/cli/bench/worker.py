@@ -13,6 +13,7 @@ import json
 import signal
 import sys
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 from holdfast._connect import connect
@@ -49,6 +50,7 @@ async def work() -> None:
             timeout_s=plan.timeout_s,
             name="holdfast bench",
             tls=plan.tls,
+            api_token=Path(plan.token_file) if plan.token_file else plan.api_token,
         ) as client:
             await _run(Generator(client, plan, _send_second), plan, commands)
     except HoldfastError as problem:

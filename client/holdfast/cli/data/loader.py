@@ -128,7 +128,8 @@ class Loader:
         self.counts["refused" if outcome.outcome is Outcome.REFUSED else "unknown"] += 1
         self._problems.add(row.line, outcome.reason.name, explain(outcome))
         self._failed_in_turn += outcome.reason in _OF_THE_CLUSTER
-        if outcome.reason is Reason.UNKNOWN_NAMESPACE or self._failed_in_turn >= FAILURES_MAX:
+        is_lasting = outcome.reason in (Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED)
+        if is_lasting or outcome.field == "namespace" or self._failed_in_turn >= FAILURES_MAX:
             raise LoadStoppedError(explain(outcome))
 
     def exit_code(self) -> int:

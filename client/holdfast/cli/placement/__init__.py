@@ -10,6 +10,7 @@ from holdfast.cli.lazy import load_on_use
 
 load_on_use(
     __name__,
+    "access",
     "client",
     "comparison",
     "connection",

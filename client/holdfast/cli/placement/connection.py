@@ -14,20 +14,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from types import TracebackType
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace, TracebackType
 from typing import Any, Self
 
 import grpc
 import grpc.aio
 
-from holdfast._connect import find_credentials, parse_endpoints
-from holdfast._protocol import wire
+from holdfast._connect import find_credentials, find_token, parse_endpoints
+from holdfast._session.channels import MESSAGE_BYTES_MAX, refusal_of
 from holdfast._tls.channel_pool import ChannelPool
 from holdfast._tls.settings import Tls
 from holdfast.cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
-from holdfast.v1 import types_pb2
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 # How long one endpoint may take to answer a query, or to accept a connection.
@@ -37,6 +38,7 @@ LEADER_HINTS_MAX = 4
 _TLS_FAILED = "cannot be connected to: "
 
 CHANNEL_OPTIONS = (
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     # A command that polls keeps its connections. gRPC's usual pauses between attempts grow from 1 s to
     # 2 minutes, so the command would find a restarted node late.
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -71,13 +73,19 @@ class UnsupportedVerbError(CommandError):
 class PlacementConnection:
     """Connections to the endpoints. Use as an async context manager."""
 
-    def __init__(self, endpoints: str, timeout_s: float, tls: Tls | bool = False) -> None:
+    services: tuple[Any, ...] = (PlacementStub,)
+    """The stubs whose methods it calls."""
+
+    def __init__(
+        self, endpoints: str, timeout_s: float, tls: Tls | bool = False, api_token: str | Path = ""
+    ) -> None:
         try:
             self._endpoints = list(parse_endpoints(endpoints))
         except HoldfastError as problem:
             raise CommandError(f"--{problem.message}") from None
         self.timeout_s = timeout_s
         self._channels = ChannelPool(CHANNEL_OPTIONS, find_credentials(tls, endpoints))
+        self._token = find_token(api_token, has_tls=bool(tls))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} to {','.join(self._endpoints)}>"
@@ -101,8 +109,10 @@ class PlacementConnection:
         return f"{_TLS_FAILED}{cause}" if cause else f"did not answer: {details}"
 
     def stub(self, address: str) -> Any:
-        """The service at one address."""
-        return PlacementStub(self._channels.channel(address))  # type: ignore[no-untyped-call,unused-ignore]
+        """The methods of the services at one address."""
+        channel, metadata = self._channels.channel(address), self._token.metadata()
+        methods = (method for service in self.services for method in vars(service(channel)).items())
+        return SimpleNamespace(**{name: partial(call, metadata=metadata) for name, call in methods})
 
     async def query(self, method: str, request: Any) -> Any:
         """Returns any endpoint's answer to a request that changes nothing.
@@ -260,12 +270,3 @@ def _error_of_change(address: str, failure: grpc.aio.AioRpcError) -> Exception:
         " `holdfast node list` before you retry",
         EXIT_UNKNOWN,
     )
-
-
-def refusal_of(failure: grpc.aio.AioRpcError) -> HoldfastError | None:
-    """The error that the node attached to a failed call. None: the transport failed."""
-    metadata: Any = failure.trailing_metadata() or ()
-    for key, value in metadata:
-        if key == wire.ERROR_METADATA and isinstance(value, bytes):
-            return wire.failure(types_pb2.Error.FromString(value))
-    return None

@@ -14,7 +14,9 @@ from holdfast.cli.commands import note
 class ProgressDisplay:
     """Shows progress on stderr: a bar on a terminal, otherwise a line for each new text."""
 
-    def __init__(self, title: str) -> None:
+    def __init__(self, title: str, *, is_quiet: bool = False) -> None:
+        """is_quiet: print no lines, because the text changes all the time."""
+        self._is_quiet = is_quiet
         self._title = title
         self._last = ""
         self._is_bar = sys.stderr.isatty()
@@ -31,7 +33,7 @@ class ProgressDisplay:
     def show(self, done: int, total: int, text: str) -> None:
         """Shows that `done` of `total` units are done, described by `text`."""
         self._bar.update(self._task, completed=done, total=total or 1, text=text)
-        if text != self._last and not self._is_bar:
+        if text != self._last and not (self._is_bar or self._is_quiet):
             note(f"{self._title}: {text}")
         self._last = text
 

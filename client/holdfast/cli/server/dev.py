@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import click
 
 from holdfast.cli.commands import CommandError, Options, note, output_option, run, verb
 from holdfast.cli.output import bytes_text, count_text, parse_bytes, print_json_line
-from holdfast.cli.server import dev_layout, requirements, supervisor
+from holdfast.cli.server import dev_layout, dev_security, requirements, supervisor
 from holdfast.cli.server.dev_layout import RequestedShape, Shape
 
 EXAMPLES = """
@@ -17,6 +18,9 @@ $ holdfast dev
 
 # Six shards, other ports, another data directory
 $ holdfast dev --shards 6 --data ./six --base-port 8400
+
+# With TLS and rights; prints the administrator's token once
+$ holdfast dev --secure --data ./secure
 
 # Choose the keys at which the shards start
 $ holdfast dev --split-at device/5 --split-at user/ --data ./cut
@@ -46,6 +50,7 @@ def register(root: click.Group) -> None:
     "--data", "folder", type=click.Path(path_type=Path, file_okay=False), default=Path(".holdfast"),
     show_default=True, help="Directory for data, configuration and logs. A later start reuses them.",
 )  # fmt: skip
+@click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
 @output_option
 @click.pass_obj
 def dev(
@@ -55,6 +60,7 @@ def dev(
     split_at: tuple[str, ...],
     base_port: int | None,
     folder: Path,
+    secure: bool,
 ) -> None:
     """Runs a cluster on this machine until Ctrl-C.
 
@@ -62,7 +68,9 @@ def dev(
     """
     requirements.check()
     with dev_layout.locked(folder):
-        requested = RequestedShape(nodes, shards, tuple(parse_bytes(text) for text in split_at), base_port)
+        requested = RequestedShape(
+            nodes, shards, tuple(parse_bytes(text) for text in split_at), base_port, secure
+        )
         shape = dev_layout.resolve_shape(folder, requested)
         if shape.base_port + dev_layout.PEER_OFFSET + shape.nodes > 65_535:
             raise CommandError(
@@ -73,34 +81,54 @@ def dev(
         if taken:
             raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
         dev_layout.write(folder, shape)
+        if shape.secure:
+            dev_security.make_certificates(folder)
         note(f"starting {count_text(shape.nodes, 'node')}, data in {folder} ...")
         run(_supervise(options, folder, shape))
     note("stopped")
 
 
 async def _supervise(options: Options, folder: Path, shape: Shape) -> None:
-    nodes = supervisor.Supervisor(folder, shape, note)
-    await nodes.run(lambda: _print_json(shape) if options.is_json else _print_welcome(folder, shape))
+    async def ready() -> None:
+        secrets: dict[str, str | None] = {}
+        if shape.secure:
+            ca = dev_layout.certs_home(folder) / "ca.crt"
+            secrets = {"tls_ca": str(ca), "token": await dev_security.enable_rights(folder, shape)}
+        if options.is_json:
+            _print_json(shape, secrets)
+        else:
+            _print_welcome(folder, shape, secrets)
+
+    await supervisor.Supervisor(folder, shape, note).run(ready)
 
 
-def _print_json(shape: Shape) -> None:
+def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
     nodes = [{"id": n, "address": shape.address(n), "http": shape.http(n)} for n in shape.node_ids()]
-    print_json_line({"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1})
+    print_json_line(
+        {"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1, **secrets}
+    )
 
 
-def _print_welcome(folder: Path, shape: Shape) -> None:
+def _print_welcome(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> None:
     endpoints = ",".join(shape.address(node) for node in shape.node_ids())
+    scheme = "https" if shape.secure else "http"
     click.echo(f"cluster {shape.cluster_id} is ready")
     for node in shape.node_ids():
         log = dev_layout.node_home(folder, node) / "log"
         click.echo(
-            f"  node {node}  gRPC {shape.address(node)}  HTTP http://{shape.http(node)}/metrics  log {log}"
+            f"  node {node}  gRPC {shape.address(node)}  HTTP {scheme}://{shape.http(node)}/metrics"
+            f"  log {log}"
         )
     if shape.splits:
         click.echo(f"  {len(shape.splits) + 1} shards, split at {', '.join(map(bytes_text, shape.splits))}")
     click.echo("try in another terminal:")
     if shape.base_port != 7400:
         click.echo(f"  export HOLDFAST_ENDPOINTS={endpoints}")
+    if secrets:
+        socket = shlex.quote(f"unix:{dev_layout.node_home(folder, 1) / 'data/admin.sock'}")
+        another = f"$(holdfast token create admin --endpoints {socket})"
+        click.echo(f"  export HOLDFAST_TLS_CA={shlex.quote(str(secrets['tls_ca']))}")
+        click.echo(f"  export HOLDFAST_TOKEN={secrets['token'] or another}")
     last = shape.address(shape.nodes)
     click.echo("  holdfast put device/17/brightness 80")
     click.echo(f"  holdfast get device/17/brightness --endpoints {last}")

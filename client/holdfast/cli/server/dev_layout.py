@@ -46,6 +46,7 @@ class Shape(NamedTuple):
     splits: tuple[bytes, ...]
     base_port: int
     made: bool
+    secure: bool = False  # with TLS and rights
 
     def node_ids(self) -> range:
         """Node ids, from 1."""
@@ -71,6 +72,7 @@ class RequestedShape(NamedTuple):
     shards: int | None = None
     split_at: tuple[bytes, ...] = ()
     base_port: int | None = None
+    secure: bool = False
 
 
 def even_splits(shards: int) -> tuple[bytes, ...]:
@@ -86,7 +88,14 @@ def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
     stored = _read(folder)
     if stored is None:
         nodes = requested.nodes or 3
-        return Shape(f"dev-{secrets.token_hex(4)}", nodes, splits or (), requested.base_port or 7400, False)
+        return Shape(
+            f"dev-{secrets.token_hex(4)}",
+            nodes,
+            splits or (),
+            requested.base_port or 7400,
+            False,
+            requested.secure,
+        )
     if requested.nodes not in (None, stored.nodes):
         raise CommandError(f"{folder} has a cluster of {stored.nodes} nodes, not {requested.nodes}{_ADVICE}")
     if splits is not None and splits != stored.splits:
@@ -95,7 +104,9 @@ def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
             f"{folder} has a cluster of {count_text(len(stored.splits) + 1, 'shard')}{splits_text}. Shards"
             f" are fixed at the first start{_ADVICE}"
         )
-    return stored._replace(base_port=requested.base_port or stored.base_port)
+    return stored._replace(
+        base_port=requested.base_port or stored.base_port, secure=requested.secure or stored.secure
+    )
 
 
 _ADVICE = ". Leave the option out, choose another --data, or delete the directory"
@@ -122,6 +133,7 @@ def _read(folder: Path) -> Shape | None:
             splits=tuple(bytes.fromhex(cut) for cut in document["splits"]),
             base_port=int(document["base_port"]),
             made=bool(document["made"]),
+            secure=bool(document.get("secure")),
         )
     except FileNotFoundError:
         if folder.exists() and any(entry.name != LOCK_FILE for entry in folder.iterdir()):
@@ -143,6 +155,7 @@ def write(folder: Path, shape: Shape) -> None:
         "splits": [cut.hex() for cut in shape.splits],
         "base_port": shape.base_port,
         "made": shape.made,
+        **({"secure": True} if shape.secure else {}),
     }
     _write_file(folder / SHAPE_FILE, json.dumps(document, indent=2) + "\n")
     for node in shape.node_ids():
@@ -170,6 +183,11 @@ def node_home(folder: Path, node: int) -> Path:
     return folder / f"node-{node}"
 
 
+def certs_home(folder: Path) -> Path:
+    """The directory of the CA of a secure cluster."""
+    return folder.absolute() / "certs"
+
+
 def config_text(shape: Shape, node: int, data: Path) -> str:
     """The node's configuration as TOML."""
     lines = [
@@ -179,6 +197,11 @@ def config_text(shape: Shape, node: int, data: Path) -> str:
         f"data_dir = {_quoted(str(data.absolute()))}",
         "",
     ]
+    if shape.secure:
+        files = {"ca_file": "ca.crt", "cert_file": "node.crt", "key_file": "node.key"}
+        certs = certs_home(data.parents[1])
+        lines += ["[tls]", *(f"{key} = {_quoted(str(certs / name))}" for key, name in files.items())]
+        lines += ["require_client_cert = false", ""]
     for other in shape.node_ids():
         lines += [
             "[[nodes]]",

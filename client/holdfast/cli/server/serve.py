@@ -33,6 +33,7 @@ def register(root: click.Group) -> None:
     " override it.",
 )  # fmt: skip
 @click.option("--init", is_flag=True, help="Create the node's data directory. First start only.")
+@click.option("--restore", is_flag=True, help="As --init, but serve only after `holdfast backup restore`.")
 @click.option("--join", metavar="ADDRESS", help="Join the cluster of the node at HOST:PORT.")
 @click.option("--address", metavar="ADDRESS", help="gRPC address, HOST:PORT.")
 @click.option(
@@ -54,7 +55,7 @@ def register(root: click.Group) -> None:
 def serve(
     file: Path | None, init: bool, join: str | None, address: str | None, advertise: str | None,
     http: str | None, data: Path | None, zone: str | None, weight: int | None, peer_port: int | None,
-    tls_ca: str | None, tls_cert: str | None, tls_key: str | None, insecure: bool,
+    tls_ca: str | None, tls_cert: str | None, tls_key: str | None, insecure: bool, restore: bool,
 ) -> None:  # fmt: skip
     """Runs one node until SIGTERM or Ctrl-C.
 
@@ -72,4 +73,5 @@ def serve(
         "--peer-port": peer_port, "--tls-ca": tls_ca, "--tls-cert": tls_cert, "--tls-key": tls_key,
     }  # fmt: skip
     arguments = [text for name, value in settings.items() if value is not None for text in (name, str(value))]
-    sys.exit(main([*arguments, *(["--init"] if init else []), *(["--insecure"] if insecure else [])]))
+    flags = {"--init": init, "--restore": restore, "--insecure": insecure}
+    sys.exit(main([*arguments, *(name for name, is_given in flags.items() if is_given)]))

@@ -15,8 +15,9 @@ import contextlib
 import json
 import os
 import signal
+import ssl
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -65,7 +66,7 @@ class Supervisor:
             self._hurry.set()
         self._stopping.set()
 
-    async def run(self, ready: Callable[[], None]) -> None:
+    async def run(self, ready: Callable[[], Awaitable[None] | None]) -> None:
         """Starts the nodes, calls `ready` when all of them serve, and keeps them running until `stop`.
 
         Raises CommandError when a node dies before all serve, or when they are not ready in READY_S.
@@ -144,7 +145,7 @@ class Supervisor:
 
     # ---- getting ready ------------------------------------------------------------
 
-    async def _announce(self, ready: Callable[[], None]) -> None:
+    async def _announce(self, ready: Callable[[], Awaitable[None] | None]) -> None:
         slow = asyncio.get_running_loop().call_later(SLOW_S, self._report_not_ready)
         try:
             async with asyncio.timeout(READY_S):
@@ -162,7 +163,7 @@ class Supervisor:
             self._is_ready = True
             self._shape = self._shape._replace(made=True)
             dev_layout.write(self._folder, self._shape)
-            ready()
+            await (ready() or asyncio.sleep(0))
 
     def _not_ready_lines(self) -> list[str]:
         return [f"node {node}: {why}" for node, why in self._not_ready.items()]
@@ -174,7 +175,9 @@ class Supervisor:
     async def _serves(self) -> bool:
         """Whether all nodes are ready and all shards have a leader."""
         nodes = self._shape.node_ids()
-        answers = await asyncio.gather(*(readiness_problem(self._shape.http(node)) for node in nodes))
+        ca = dev_layout.certs_home(self._folder) / "ca.crt"
+        tls = ssl.create_default_context(cafile=ca) if self._shape.secure else None
+        answers = await asyncio.gather(*(readiness_problem(self._shape.http(node), tls) for node in nodes))
         self._not_ready = {node: why for node, why in zip(nodes, answers, strict=True) if why}
         if self._not_ready:
             return False
@@ -214,12 +217,12 @@ def _end_text(status: int | None) -> str:
     return f"exited with status {status}"
 
 
-async def readiness_problem(http: str) -> str:
+async def readiness_problem(http: str, tls: ssl.SSLContext | None = None) -> str:
     """Why the node with this HTTP address is not ready, as its /readyz reports. Empty: it is ready."""
     host, _, port = http.rpartition(":")
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(host, int(port))
+            reader, writer = await asyncio.open_connection(host, int(port), ssl=tls)
             try:
                 writer.write(f"GET /readyz HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n".encode())
                 answer = await reader.read()

@@ -146,6 +146,7 @@ class Interpreter:
         options.given = {name: getattr(self._options, name) for name in ("endpoints", "output", "timeout_s")}
         if not isinstance(tls := self._options.tls, bool):
             options.given |= {f"tls_{field}": value for field, value in tls._asdict().items()}
+        options.given["api_token"] = self._options.credentials["api_token"]
         options.run_coroutine = self.connection.run
         return options
 

@@ -1,0 +1,253 @@
+"""Which changes of the access table are allowed. The placement leader decides this before it proposes one.
+
+The entry contains only the resulting rows and the version that they are based on. So these rules can change
+without a feature level.
+
+Invariant: while rights are on, no change leaves the cluster without an administrator.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import secrets
+from collections.abc import Collection
+from typing import Any, Final
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KEY_BYTES_MAX
+from holdfast.v1 import access_pb2 as pb
+
+from holdfast_node.access import table as t
+from holdfast_node.access.table import NAMESPACE, ROLE, TOKEN, USER, AccessTable
+
+ROWS_MAX: Final = 20_000
+"""Users, roles and tokens together. A fleet needs none for each device: one user with `*` covers it."""
+TABLE_BYTES_MAX: Final = 3 << 20
+RIGHTS_MAX: Final = 100
+ROLES_MAX: Final = 32
+DESCRIPTION_BYTES_MAX: Final = 128
+REFUSE_AFTER_MS_MIN: Final = 2000
+YEAR_MS: Final = 365 * 86_400_000
+TTL_MS_MAX: Final = 100 * YEAR_MS
+# Without a separator, the prefix of device-1 would contain the keys of device-10.
+_OPEN_NAME: Final = re.compile(rb"\{user\}(?:[A-Za-z0-9._@{-]|\Z)")
+_OTHER_PLACEHOLDER: Final = re.compile(rb"\{(?!user\})(?i:user|username|name|caller|device|id)\}")
+
+
+class Change:
+    """One change. Each method takes a request, fills `rows`, and returns fields of the response.
+
+    They raise HoldfastError.
+    """
+
+    def __init__(self, table: AccessTable, namespaces: Collection[str], now_ms: int) -> None:
+        self.rows: dict[str, bytes] = {}
+        self._table = table
+        self._namespaces = namespaces
+        self._now_ms = now_ms
+
+    def _put(self, kind: str, name: str, message: Any) -> None:
+        data = message.SerializeToString()
+        if data != self._table.rows.get(kind + name):
+            self.rows[kind + name] = data
+
+    def check(self, *, by_token: bool) -> None:
+        """Checks the result. by_token: the caller may have no other way in than an administrator's token."""
+        after = self._table.changed(self.rows)
+        if len(after.rows) > ROWS_MAX or sum(map(len, after.rows.values())) > TABLE_BYTES_MAX:
+            raise _refused(
+                f"users, roles and tokens may be {ROWS_MAX} with {TABLE_BYTES_MAX} bytes together:"
+                " delete some, or cover many certificates by one user with *"
+            )
+        if not after.enabled or (self.rows.keys().isdisjoint(self._table.rows) and not self._adds_user()):
+            return
+        roles = {role.name for role in after.each(ROLE) if t.BUILT_IN_ROLES["admin"].rights[0] in role.rights}
+
+        def is_admin(user: pb.User | None) -> bool:
+            return user is not None and not roles.isdisjoint(user.roles)
+
+        if not any(map(is_admin, after.each(USER))):
+            raise _refused("this would remove the last administrator: give another user the role admin first")
+        valid = (token for token in after.each(TOKEN) if not 0 < token.expires_ms <= self._now_ms)
+        if by_token and not any(is_admin(after.user_of(token.user)) for token in valid):
+            raise _refused("this would remove the last token of an administrator: create another one first")
+
+    def _adds_user(self) -> bool:
+        """A new user takes rights away if it hides one with `*`."""
+        return any(key.startswith(USER) for key in self.rows)
+
+    # ---- settings ----
+
+    def enable(self, _: Any) -> dict[str, Any]:
+        if self._table.enabled:
+            raise _refused("rights are on already; `holdfast token create admin` makes another token")
+        self.rows[t.ENABLED] = b"1"
+        is_new = self._table.get(USER, "admin") is None
+        self.set_user(pb.SetUserRequest(name="admin", create=is_new, grant=["admin"]))
+        return self._new_token(pb.CreateTokenRequest(user="admin", ttl_ms=YEAR_MS, description="auth enable"))
+
+    def disable(self, _: Any) -> dict[str, Any]:
+        if self._table.enabled:
+            self.rows[t.ENABLED] = b""
+        return {}
+
+    def set_namespace(self, request: pb.SetNamespaceAccessRequest) -> dict[str, Any]:
+        wanted = request.namespace
+        self._check_namespace(wanted.name)
+        if 0 < wanted.refuse_after_ms < REFUSE_AFTER_MS_MIN:
+            raise _invalid(
+                "refuse_after_ms", f"must be at least {REFUSE_AFTER_MS_MIN}, or elections cause errors"
+            )
+        found = self._table.get(NAMESPACE, wanted.name) or pb.NamespaceAccess()
+        found.MergeFrom(wanted)
+        self._put(NAMESPACE, wanted.name, found)
+        return {"namespace": found}
+
+    def _check_namespace(self, name: str) -> None:
+        if name not in self._namespaces:
+            message = (
+                f"there is no namespace {name[:80]!r}: create it first, with `holdfast namespace create`"
+            )
+            raise error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
+
+    # ---- users and roles ----
+
+    def _edited(self, kind: str, request: Any, new: Any) -> Any:
+        """The user or role that a request creates or changes."""
+        name = request.name
+        if not t.NAME.fullmatch(re.sub(r"\*\Z", "x", name) if kind == USER else name):
+            raise _invalid("name", f"{name[:80]!r} is not 1 to 64 of A-Z a-z 0-9 . _ @ -")
+        if not request.create:
+            return existing(self._table, kind, name)
+        if self._table.get(kind, name) is not None:
+            raise _refused(f"{kind[:-1]} {name} exists; `holdfast {kind[:-1]} grant` changes it")
+        return new
+
+    def set_user(self, request: pb.SetUserRequest) -> dict[str, Any]:
+        user = self._edited(USER, request, pb.User(name=request.name))
+        for role in request.grant:
+            existing(self._table, ROLE, role)
+        for role in set(request.revoke).difference(user.roles):
+            raise _refused(f"user {user.name} does not have the role {role[:80]!r}, only {list(user.roles)}")
+        user.roles[:] = sorted({*user.roles, *request.grant} - set(request.revoke))
+        if len(user.roles) > ROLES_MAX:
+            raise _invalid("grant", f"a user has at most {ROLES_MAX} roles")
+        self._put(USER, user.name, user)
+        return {"user": user}
+
+    def delete_user(self, request: pb.DeleteUserRequest) -> dict[str, Any]:
+        user = existing(self._table, USER, request.name)
+        self.rows[USER + user.name] = b""
+        for token in self._table.each(TOKEN):
+            if token.user.startswith(user.name.rstrip(t.ALL)) and self._table.user_of(token.user) == user:
+                self.rows[TOKEN + token.id] = b""
+        other = self._table.changed(self.rows).user_of(user.name)
+        return {"user": user, "falls_back_to": other.name if other is not None else ""}
+
+    def set_role(self, request: pb.SetRoleRequest) -> dict[str, Any]:
+        _check_own_role(request.name)
+        rights = list(self._edited(ROLE, request, pb.Role()).rights)
+        for right in request.revoke:
+            if right not in rights:
+                raise _refused(
+                    f"the role has no such right: give it as `holdfast role show {request.name}` does"
+                )
+            rights.remove(right)
+        for right in request.grant:
+            self._check_right(right)
+            rights += [right] if right not in rights else []
+            if len(rights) > RIGHTS_MAX:
+                raise _invalid("grant", f"a role has at most {RIGHTS_MAX} rights")
+        role = pb.Role(name=request.name, rights=rights)
+        self._put(ROLE, role.name, role)
+        return {"role": role}
+
+    def _check_right(self, right: pb.Right) -> None:
+        if right.permission not in (t.READ, t.WRITE, t.ADMIN, t.MONITOR):
+            raise _invalid("permission", "is required: read, write, admin or monitor")
+        if right.namespace != t.ALL:
+            if right.permission == t.MONITOR:
+                raise _invalid("namespace", "must be * for monitor, which is about the whole cluster")
+            self._check_namespace(right.namespace)
+        if right.prefix and right.permission in (t.ADMIN, t.MONITOR):
+            raise _invalid("prefix", "is only for read and write")
+        if len(right.prefix) > KEY_BYTES_MAX:
+            raise _invalid("prefix", f"may have {KEY_BYTES_MAX} bytes, has {len(right.prefix)}")
+        if _OPEN_NAME.search(right.prefix):
+            raise _invalid(
+                "prefix", "needs a separator after {user}, such as /: else user a reaches the keys of ab"
+            )
+        if _OTHER_PLACEHOLDER.search(right.prefix):
+            raise _invalid("prefix", "write the name of the caller as {user}")
+
+    def delete_role(self, request: pb.DeleteRoleRequest) -> dict[str, Any]:
+        _check_own_role(request.name)
+        role = existing(self._table, ROLE, request.name)
+        for user in self._table.each(USER):
+            if role.name in user.roles:
+                raise _refused(
+                    f"the role is in use: run `holdfast user revoke {user.name} {role.name}` first"
+                )
+        self.rows[ROLE + role.name] = b""
+        return {"role": role}
+
+    # ---- tokens ----
+
+    def create_token(self, request: pb.CreateTokenRequest) -> dict[str, Any]:
+        if self._table.user_of(request.user) is None:
+            raise _invalid("user", f"{request.user[:80]!r} is no user: create it, and give a name without *")
+        if request.ttl_ms > TTL_MS_MAX:
+            raise _invalid("ttl_ms", f"may be {TTL_MS_MAX}, is {request.ttl_ms}")
+        if len(request.description.encode()) > DESCRIPTION_BYTES_MAX or not request.description.isprintable():
+            raise _invalid("description", f"may have {DESCRIPTION_BYTES_MAX} bytes of printable text")
+        if len(self._table.rows) >= ROWS_MAX:
+            expired = (token for token in self._table.each(TOKEN) if 0 < token.expires_ms <= self._now_ms)
+            self.rows.update((TOKEN + token.id, b"") for token in expired)
+        return self._new_token(request)
+
+    def _new_token(self, request: pb.CreateTokenRequest) -> dict[str, Any]:
+        token = pb.ApiToken(
+            id=secrets.token_hex(8),
+            user=request.user,
+            description=request.description,
+            created_ms=self._now_ms,
+            expires_ms=request.ttl_ms and self._now_ms + request.ttl_ms,
+        )
+        secret = f"holdfast_{token.id}_{secrets.token_hex(24)}"
+        token.sha256 = hashlib.sha256(secret.encode()).digest()  # random, so a slow hash would add nothing
+        self._put(TOKEN, token.id, token)
+        return {"token": listed(token), "secret": secret}
+
+    def revoke_token(self, request: pb.RevokeTokenRequest) -> dict[str, Any]:
+        token = existing(self._table, TOKEN, request.id)
+        self.rows[TOKEN + token.id] = b""
+        return {"token": listed(token)}
+
+
+def existing(table: AccessTable, kind: str, name: str) -> Any:
+    """The message of a row. Raises INVALID."""
+    found, noun = table.get(kind, name), kind[:-1]
+    if found is None:
+        shown = name[: 24 if kind == TOKEN else 80]  # it may be a whole token
+        raise error(Reason.INVALID, f"there is no {noun} {shown!r}; `holdfast {noun} list` shows all")
+    return found
+
+
+def listed(token: pb.ApiToken) -> pb.ApiToken:
+    """Removes the hash."""
+    token.ClearField("sha256")
+    return token
+
+
+def _check_own_role(name: str) -> None:
+    if name in t.BUILT_IN_ROLES:
+        raise _refused(f"the role {name} is built in: create one with another name")
+
+
+def _refused(message: str) -> HoldfastError:
+    return error(Reason.CONDITION_FAILED, message)
+
+
+def _invalid(field: str, message: str) -> HoldfastError:
+    return error(Reason.INVALID, f"{field}: {message}", field=field)

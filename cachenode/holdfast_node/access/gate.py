@@ -1,0 +1,187 @@
+"""The rights as this node knows them: its copy of the access table, and what follows from it for a caller.
+
+Invariant: a node that may be in a cluster with rights, and has no copy, serves nobody until it gets one.
+node/access_sync.py keeps the copy current. rpc/access/callers.py finds out who is calling.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+import math
+import time
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.v1 import access_pb2 as pb
+
+from holdfast_node.access.audit import AuditLog
+from holdfast_node.access.rights import EVERYTHING, Grants
+from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
+
+# No user can have these names.
+NODE, LOCAL, ANONYMOUS = "(node)", "(local)", "(anonymous)"
+STALE_S: Final = 2.0
+REMEMBERED_MAX: Final = 50_000
+_USUAL: Final = pb.NamespaceAccess()
+
+
+class Claim(NamedTuple):
+    """What a caller has presented: a name that a certificate or a node vouches for, or a token.
+
+    sha256: of the token; None: another node has checked it.
+    """
+
+    name: str = ANONYMOUS
+    token_id: str = ""
+    sha256: bytes | None = None
+
+    @classmethod
+    def of_authorization(cls, value: str) -> Claim:
+        """From the header `authorization`."""
+        secret = value.strip().rpartition(" ")[2]
+        token_id = secret.removeprefix("holdfast_")[:16] if secret.startswith("holdfast_") else ""
+        return cls(ANONYMOUS, token_id or "?", hashlib.sha256(secret.encode(errors="replace")).digest())
+
+
+class Identity(NamedTuple):
+    """What a claim is worth. grants None: nothing, because of `problem`. until: seconds since 1970."""
+
+    name: str
+    grants: Grants | None
+    problem: str = ""
+    until: float = math.inf
+
+
+class Gate:
+    """See the module docstring.
+
+    Attributes:
+        enabled: rights are on.
+        is_active: operations need a look at the gate at all.
+        heard_at: when the placement leader last confirmed the table, in monotonic seconds.
+        listeners: called when rights may have changed, also by time.
+    """
+
+    def __init__(self, table: AccessTable | None, audit: AuditLog | None = None) -> None:
+        """table: None if this node has no copy."""
+        self.audit = audit
+        self.is_known = asyncio.Event()
+        self.heard_at = -math.inf
+        self.listeners: set[Callable[[], None]] = set()
+        self._use(AccessTable())
+        if table is not None:
+            self.use(table)
+
+    def use(self, table: AccessTable) -> None:
+        """Applies another version."""
+        self._use(table)
+        self.is_known.set()
+
+    def _use(self, table: AccessTable) -> None:
+        self.table = table
+        self.enabled = table.enabled
+        self.restore: Any = table.get(RESTORE)
+        self._settings = {found.name: found for found in table.each(NAMESPACE)}
+        is_recording = any(s.audit_writes or s.keep_authors for s in self._settings.values())
+        self.is_active = self.enabled or is_recording or self.restore is not None
+        self._identities: dict[Claim, Identity] = {}
+        self._notify()
+
+    def _notify(self) -> None:
+        self._next_expiry = math.inf
+        for listener in list(self.listeners):
+            listener()
+
+    def tick(self) -> None:
+        """Tells the listeners what has changed by time. Call it at least twice a second."""
+        if time.time() >= self._next_expiry or (self.is_stale and any(map(self.closed, self._settings))):
+            self._notify()
+
+    # ---- callers ----
+
+    def identify(self, claim: Claim) -> Identity:
+        """Who this is. While rights are off, everybody may do everything."""
+        found = self._identities.get(claim)
+        if found is None or found.until <= time.time():
+            if len(self._identities) >= REMEMBERED_MAX:
+                self._identities.clear()
+            found = self._by_token(claim) if claim.token_id else self._by_name(claim.name)
+            self._identities[claim] = found = found if self.enabled else found._replace(grants=EVERYTHING)
+        self._next_expiry = min(self._next_expiry, found.until)
+        return found
+
+    def _by_name(self, name: str) -> Identity:
+        if name in (NODE, LOCAL):
+            return Identity(name, EVERYTHING)
+        user = self.table.user_of(name)
+        if user is not None:
+            return Identity(name, Grants(name, self.table.rights_of(user)))
+        if name == ANONYMOUS:
+            problem = (
+                "the cluster needs an API token: set HOLDFAST_TOKEN, or send `authorization: Bearer TOKEN`"
+            )
+        else:
+            problem = (
+                f"the certificate of {name} is not that of a user: use an API token, or ask an administrator"
+            )
+        return Identity(name, None, problem)
+
+    def _by_token(self, claim: Claim) -> Identity:
+        token = self.table.get(TOKEN, claim.token_id)
+        if token is None or not (claim.sha256 is None or hmac.compare_digest(claim.sha256, token.sha256)):
+            return Identity(
+                ANONYMOUS, None, "the API token is unknown or revoked: ask an administrator for one"
+            )
+        until = token.expires_ms / 1000 or math.inf
+        if until <= time.time():
+            when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(until))
+            return Identity(
+                token.user, None, f"the API token expired at {when}: ask an administrator for one"
+            )
+        return self._by_name(token.user)._replace(until=until)
+
+    # ---- namespaces ----
+
+    def settings_of(self, namespace: str) -> pb.NamespaceAccess:
+        found: pb.NamespaceAccess = self._settings.get(namespace, _USUAL)
+        return found
+
+    @property
+    def awaits_restore(self) -> bool:
+        return self.restore is not None and bool(self.restore.whole_cluster)
+
+    def closed(self, namespace: str) -> HoldfastError | None:
+        """Why this node serves the namespace to nobody at present."""
+        if self.awaits_restore:
+            return error(Reason.STOPPED, "the cluster serves when `holdfast backup restore` has finished")
+        if self.restore is not None and namespace in self.restore.namespaces:
+            return error(
+                Reason.STOPPED, f"namespace {namespace} serves when `holdfast backup restore` has finished"
+            )
+        limit_ms = self.settings_of(namespace).refuse_after_ms
+        if limit_ms and self.enabled and 1000 * (time.monotonic() - self.heard_at) > limit_ms:
+            message = (
+                f"this node cannot confirm the rights to {namespace}: it does not hear the placement leader"
+            )
+            return error(Reason.NO_QUORUM, message)
+        return None
+
+    # ---- health ----
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a revocation may not have reached this node."""
+        return self.enabled and time.monotonic() - self.heard_at > STALE_S
+
+    def warnings(self) -> list[str]:
+        """What an operator should do something about."""
+        found = (
+            self.is_stale
+            and f"the placement leader is not heard: rights stay at version {self.table.version}",
+            self.restore is not None and "a restore is awaited or unfinished: see `holdfast backup restore`",
+            self.audit is not None and self.audit.problem,
+        )
+        return [text for text in found if text]

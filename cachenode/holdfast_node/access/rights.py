@@ -1,0 +1,110 @@
+"""What one caller may do, in the form in which it is checked for every operation.
+
+Rights are about keys, also in hashed namespaces. A range must lie within one granted prefix.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE, HASH_BYTES
+from holdfast.v1 import access_pb2 as pb
+
+from holdfast_node.access.table import ADMIN, ALL, BUILT_IN_ROLES, CALLER, MONITOR, READ, WRITE
+from holdfast_node.cache.op import GET, INCREMENT, PUT, SCAN, Op
+
+
+class KeyRights(NamedTuple):
+    """The prefixes that a caller may read and write in one namespace."""
+
+    read: tuple[bytes, ...] = ()
+    write: tuple[bytes, ...] = ()
+
+    def permit_all(self, ops: Iterable[object], skip: int) -> bool:
+        """Whether all are valid and permitted. Quick for gets and plain puts. skip: see `lacking`."""
+        read, write = self
+        if b"" in read and b"" in write:
+            return True
+        for op in ops:
+            if type(op) is not Op:
+                return False
+            kind = op[1]  # by position, which is faster: 2 is `key`, 9 `return_previous`
+            if kind == GET:
+                if not op[2].startswith(read, skip):
+                    return False
+            elif kind == PUT and not op[9]:
+                if not op[2].startswith(write, skip):
+                    return False
+            elif self.lacking(op, skip):
+                return False
+        return True
+
+    def lacking(self, op: Op, skip: int) -> str:
+        """The permission that the operation lacks, "read" or "write"; '': none.
+
+        skip: how many bytes of a place come before its key.
+        """
+        if op.txn is not None:
+            compares, then, otherwise = op.txn
+            if not all(compare.key.startswith(self.read, skip) for compare in compares):
+                return "read"
+            return next(filter(None, (self.lacking(step, skip) for step in (*then, *otherwise))), "")
+        keys = keys_of(op, skip)
+        if op.is_write and not covers(self.write, keys):
+            return "write"
+        reads = op.kind in (GET, SCAN, INCREMENT) or op.return_previous
+        return "read" if reads and not covers(self.read, keys) else ""
+
+
+def covers(prefixes: tuple[bytes, ...], keys: KeyRange) -> bool:
+    """Whether one of the prefixes contains all the keys."""
+    return any(keys.is_empty() or KeyRange.of_prefix(prefix).covers(keys) for prefix in prefixes)
+
+
+def keys_of(op: Op, skip: int) -> KeyRange:
+    """A range that contains every key that an operation other than a transaction can touch."""
+    if op.range is None:
+        return KeyRange(op.key[skip:], op.key[skip:] + b"\0")
+    if not skip or op.range.is_empty():
+        return op.range
+    start, end = op.range
+    if op.among is None and len(end) > HASH_BYTES and start[:HASH_BYTES] == end[:HASH_BYTES]:
+        return KeyRange(start[HASH_BYTES:], end[HASH_BYTES:])
+    return op.among or EVERYWHERE
+
+
+class Grants:
+    """All rights of one caller, with its name filled in."""
+
+    __slots__ = ("_by_namespace", "is_admin", "may_monitor", "rights")
+
+    def __init__(self, name: str, rights: Iterable[pb.Right]) -> None:
+        self.rights = [(r.permission, r.namespace, r.prefix.replace(CALLER, name.encode())) for r in rights]
+        self.is_admin = (ADMIN, ALL, b"") in self.rights
+        self.may_monitor = self.is_admin or (MONITOR, ALL, b"") in self.rights
+        self._by_namespace = {
+            namespace: KeyRights(self._prefixes(READ, namespace), self._prefixes(WRITE, namespace))
+            for namespace in {ALL, *(namespace for _, namespace, _ in self.rights)}
+        }
+
+    def _prefixes(self, wanted: int, namespace: str) -> tuple[bytes, ...]:
+        return tuple(
+            prefix
+            for permission, where, prefix in self.rights
+            if permission in (wanted, ADMIN) and where in (namespace, ALL)
+        )
+
+    def to_keys(self, namespace: str) -> KeyRights:
+        return self._by_namespace.get(namespace) or self._by_namespace[ALL]
+
+    def administers(self, namespace: str) -> bool:
+        return self.is_admin or (ADMIN, namespace, b"") in self.rights
+
+    def sees(self, namespace: str) -> bool:
+        """Whether it may learn that the namespace exists, and where its shards are."""
+        return self.may_monitor or any(self.to_keys(namespace))
+
+
+EVERYTHING = Grants("", BUILT_IN_ROLES["admin"].rights)

@@ -1,0 +1,101 @@
+"""The access table: users, roles, tokens and their settings, as rows of bytes with one version.
+
+    enabled          present while rights are on
+    user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
+    restore          holdfast.v1.Restore: the namespaces that are closed to clients
+
+The placement group replicates the table, and every node has a copy. A table is immutable, and a row is
+decoded only when it is needed. changes.py decides which changes are allowed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
+
+from holdfast.v1 import access_pb2 as pb
+from holdfast.v1 import backup_pb2
+
+ENABLED, RESTORE = "enabled", "restore"
+USER, ROLE, TOKEN, NAMESPACE = "user/", "role/", "token/", "namespace/"
+READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
+ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR
+ALL: Final = "*"
+CALLER: Final = b"{user}"
+NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+
+BUILT_IN_ROLES: Final = {
+    name: pb.Role(name=name, rights=[pb.Right(permission=each, namespace=ALL) for each in permissions])
+    for name, permissions in {"admin": [ADMIN], "backup": [READ, MONITOR], "monitor": [MONITOR]}.items()
+}
+AWAITING_RESTORE: Final = {RESTORE: backup_pb2.Restore(whole_cluster=True).SerializeToString()}
+RECENT_MAX: Final = 64
+_MESSAGES: Final[dict[str, Any]] = {
+    USER: pb.User, ROLE: pb.Role, TOKEN: pb.ApiToken, NAMESPACE: pb.NamespaceAccess,
+    RESTORE: backup_pb2.Restore,
+}  # fmt: skip
+
+Rows = Mapping[str, bytes]
+"""In a change, an empty value deletes its row."""
+
+
+class AccessTable(NamedTuple):
+    """See the module docstring.
+
+    Attributes:
+        recent: the keys of the latest changes, newest last. Not replicated: it only keeps updates small.
+    """
+
+    version: int = 1
+    rows: Rows = MappingProxyType({})
+    recent: tuple[tuple[str, ...], ...] = ()
+
+    def changed(self, rows: Rows) -> AccessTable:
+        """The next version."""
+        after = {**self.rows, **rows}
+        for key, value in rows.items():
+            if not value:
+                del after[key]
+        return AccessTable(self.version + 1, after, (*self.recent, tuple(rows))[-RECENT_MAX:])
+
+    def since(self, version: int) -> Rows | None:
+        """What has changed after a version. None: that is not known."""
+        count = self.version - version
+        if not version or not 0 <= count <= len(self.recent):
+            return None
+        changes = self.recent[len(self.recent) - count :]
+        return {key: self.rows.get(key, b"") for keys in changes for key in keys}
+
+    @property
+    def enabled(self) -> bool:
+        return ENABLED in self.rows
+
+    def get(self, kind: str, name: str = "") -> Any:
+        """The message of a row, or None."""
+        if kind == ROLE and name in BUILT_IN_ROLES:
+            return BUILT_IN_ROLES[name]
+        data = self.rows.get(kind + name)
+        return None if data is None else _MESSAGES[kind].FromString(data)
+
+    def each(self, kind: str) -> Iterator[Any]:
+        """The messages of one kind, in no order."""
+        if kind == ROLE:
+            yield from BUILT_IN_ROLES.values()
+        decode = _MESSAGES[kind].FromString
+        yield from (decode(data) for key, data in self.rows.items() if key.startswith(kind))
+
+    def user_of(self, name: str) -> pb.User | None:
+        """The user of this name, or else the longest one with `*` that covers it."""
+        if not NAME.fullmatch(name):
+            return None
+        patterns = (name[:length] + ALL for length in range(len(name), -1, -1))
+        found = name if USER + name in self.rows else next((p for p in patterns if USER + p in self.rows), "")
+        user: pb.User | None = self.get(USER, found)
+        return user
+
+    def rights_of(self, user: pb.User) -> list[pb.Right]:
+        """Of all its roles."""
+        roles = (self.get(ROLE, name) for name in user.roles)
+        return [right for role in roles if role is not None for right in role.rights]

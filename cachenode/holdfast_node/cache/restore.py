@@ -1,0 +1,29 @@
+"""Stores the keys of a backup in a shard that serves no client yet. Needs feature level 2.
+
+All keys get one new revision, above any that a client has seen, and the history starts after it. So an old
+compare-and-set fails, and an old watch point is answered COMPACTED.
+"""
+
+from __future__ import annotations
+
+from holdfast_node.cache.encoding.commands import RestoredKeys
+from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
+from holdfast_node.cache.keyspace.history import History
+from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.op import INT64_MAX
+
+
+def apply(space: Keyspace, keys: RestoredKeys) -> None:
+    """Each key gets the time to live that it had left. One that had none left is skipped."""
+    if keys.revision > space.revision:
+        space.history = History()
+        space.revision = space.history.oldest_revision = keys.revision
+    for place, record in zip(keys.places, keys.records, strict=True):
+        _, _, deadline_ms = HEADER.unpack_from(record)
+        if deadline_ms:
+            if deadline_ms <= keys.stamp_ms:
+                continue
+            deadline_ms = min(space.stamp_ms + deadline_ms - keys.stamp_ms, INT64_MAX)
+        space.buckets.set(
+            place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:]
+        )

@@ -1,0 +1,192 @@
+"""Who is calling, and the checks and audit records of that caller's operations.
+
+In this order, a call is from:
+1. whoever a node forwards it for. A node proves itself by a secret whose hash it has sent in its hello, over
+   mutual TLS. gRPC can only require client certificates or ignore them, so one is not always at hand.
+2. the user of its API token.
+3. the local administrator, if it comes through the Unix socket in the data directory.
+4. the user or node that its certificate names.
+
+Invariant: rights are checked before anything else is looked up, so a refusal is the same whether or not the
+namespace or key exists.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.shardmap import ShardMap
+from holdfast.types import Outcome
+
+from holdfast_node.access.gate import ANONYMOUS, LOCAL, NODE, Claim, Gate
+from holdfast_node.access.rights import Grants, KeyRights, keys_of
+from holdfast_node.access.table import NAME
+from holdfast_node.cache.op import KIND_NAMES, Op
+from holdfast_node.shard.writes import Outcomes, WriteDone
+
+SECRET_KEY: Final = "holdfast-node"  # noqa: S105 - the name of the metadata
+FOR_KEY: Final = "holdfast-for"
+
+
+class NodeProofs(NamedTuple):
+    """Whether the hash of a secret, or one of the names of a certificate, is that of a node."""
+
+    by_secret: Callable[[bytes], bool] = lambda _: False
+    by_names: Callable[[Sequence[str]], bool] = lambda _: False
+
+
+class Caller:
+    """The caller of one call or stream. Reads nothing of it until it is asked. Checks raise HoldfastError."""
+
+    def __init__(self, gate: Gate, context: Any, proofs: NodeProofs) -> None:
+        self._gate = gate
+        self._context = context
+        self._proofs = proofs
+
+    @cached_property
+    def _metadata(self) -> dict[str, str]:
+        return dict(tuple(self._context.invocation_metadata() or ()))
+
+    @cached_property
+    def is_forwarded(self) -> bool:
+        """Whether a node of this cluster has made the call."""
+        secret = self._metadata.get(SECRET_KEY)
+        if secret is None:
+            return False
+        if self._proofs.by_secret(hashlib.sha256(secret.encode()).digest()) or self._connected_as() == NODE:
+            return True
+        if self._gate.enabled:
+            raise error(Reason.STOPPED, "the calling node is not connected to this one")
+        return False
+
+    @cached_property
+    def claim(self) -> Claim:
+        if self.is_forwarded:
+            return _forwarded(self._metadata.get(FOR_KEY, ""))
+        if "authorization" in self._metadata:
+            return Claim.of_authorization(self._metadata["authorization"])
+        return Claim(self._connected_as())
+
+    def _connected_as(self) -> str:
+        facts = self._context.auth_context()
+        if list(facts.get("transport_security_type", ())) == [b"local"]:
+            return LOCAL
+        common, hosts = (
+            [n.decode(errors="replace") for n in facts.get(k, ())] for k in ("x509_common_name", "peer_dns")
+        )
+        if self._proofs.by_names([*common, *hosts]):
+            return NODE
+        return common[0] if common and NAME.fullmatch(common[0]) else ANONYMOUS
+
+    def of_frame(self, forwarded_for: str) -> Caller:
+        """The caller of one frame of this stream."""
+        if not self.is_forwarded:
+            return self
+        other = Caller(self._gate, self._context, self._proofs)
+        other.claim = _forwarded(forwarded_for)
+        return other
+
+    @property
+    def name(self) -> str:
+        return self._gate.identify(self.claim).name
+
+    def vouched(self) -> str:
+        """The caller as this node has checked it, for a node that the call is forwarded to."""
+        name = self.name
+        return ANONYMOUS if name == ANONYMOUS else f"{name}:{self.claim.token_id}"
+
+    # ---- checks ----
+
+    def grants(self, act: str) -> Grants:
+        """Its rights. act: what it has asked for, for the audit log."""
+        found = self._gate.identify(self.claim)
+        if found.grants is None:
+            raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
+        return found.grants
+
+    def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
+        """The recorded refusal of a known caller."""
+        message = (
+            f"user {self.name} may not {what}: ask an administrator; `holdfast auth whoami` shows its rights"
+        )
+        return self._refused(Reason.PERMISSION_DENIED, message, fields)
+
+    def _refused(self, reason: Reason, message: str, fields: dict[str, Any]) -> HoldfastError:
+        if self._gate.audit is not None:
+            self._gate.audit.record_refusal({**self._who(), **fields, "result": reason.name})
+        return error(reason, message)
+
+    def enter(self, namespace: str) -> KeyRights:
+        """Its rights in a namespace that is open to it."""
+        rights = self.grants("use keys").to_keys(namespace)
+        if not any(rights):
+            raise self.denied(
+                f"use namespace {namespace[:80]!r}", {"act": "use keys", "namespace": namespace[:80]}
+            )
+        closed = self._gate.closed(namespace)
+        if closed is not None:
+            raise closed
+        return rights
+
+    def check(self, namespace: str, op: Op, skip: int) -> None:
+        """Checks one operation. skip: how many bytes of a place come before its key."""
+        lacking = self.enter(namespace).lacking(op, skip)
+        if lacking:
+            what = "this key" if op.key else "all of these keys"
+            raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
+
+    def visible(self, shards: ShardMap) -> ShardMap:
+        """The map without the namespaces that it must not know of."""
+        if not self._gate.enabled or (grants := self.grants("read the map")).may_monitor:
+            return shards
+        return ShardMap(shards.epoch, (shard for shard in shards.shards if grants.sees(shard.namespace)))
+
+    # ---- records ----
+
+    def _who(self) -> dict[str, Any]:
+        return {"user": self.name, "token": self.claim.token_id or None, "peer": self._context.peer()}
+
+    def recorder(self, event: str) -> Callable[[dict[str, Any]], None]:
+        """Call before an act; the result records it. Raises HoldfastError if the audit log has no room."""
+        audit, who = self._gate.audit, self._who()
+        assert audit is not None, "a node that serves has one"
+        if self.name != LOCAL:  # who must be able to repair things
+            audit.check_room()
+        return lambda fields: audit.record(event, {**who, **fields})
+
+    def writing(self, namespace: str, ops: list[Op], skip: int, done: WriteDone) -> tuple[WriteDone, str]:
+        """`done` and `author` for `Shard.write`, by the settings of the namespace. Raises as `recorder`."""
+        settings = self._gate.settings_of(namespace)
+        author = self.name if settings.keep_authors else ""
+        if not settings.audit_writes:
+            return done, author
+        record = self.recorder("write")
+
+        def recording(outcome: Outcomes | HoldfastError, applied_index: int) -> None:
+            done(outcome, applied_index)
+            for at, op in enumerate(ops):
+                result = outcome if isinstance(outcome, HoldfastError) else outcome[at]
+                if not isinstance(result, HoldfastError):
+                    name = Reason(result.error).name if result.error else "OK"
+                    record({**_described(namespace, op, skip), "result": name, "revision": result.revision})
+                elif result.outcome is Outcome.UNKNOWN:
+                    record({**_described(namespace, op, skip), "result": "UNKNOWN"})
+
+        return recording, author
+
+
+def _forwarded(text: str) -> Claim:
+    name, _, token_id = text.partition(":")
+    return Claim(name or ANONYMOUS, token_id)
+
+
+def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:
+    """An operation for the audit log: its keys, never its values."""
+    fields: dict[str, Any] = {"act": KIND_NAMES[op.kind], "namespace": namespace}
+    if op.range is not None:
+        return fields | keys_of(op, skip)._asdict()
+    return fields | {"keys": [place[skip:] for place in op.keys()]}  # noqa: SIM118 - no dict

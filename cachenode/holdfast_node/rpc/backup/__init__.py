@@ -1,0 +1,1 @@
+"""The service holdfast.v1.Backup. See docs/design/backup.md."""

@@ -1,0 +1,186 @@
+"""The methods of holdfast.v1.Backup that the placement leader answers: catalog and steps of a restore.
+
+A restore is a row of the access table, so every node obeys it, also after a restart. Invariants:
+- A namespace is replaced only after all nodes have stored that it is closed.
+- It is marked as staged before it is replaced, and opens only with EndRestore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import grpc
+from google.protobuf.message import DecodeError as WireError
+from holdfast._shard_messages import map_message
+from holdfast.errors import Reason, error
+from holdfast.keys import NAMESPACE as NAMESPACE_NAME
+from holdfast.v1 import backup_pb2 as pb
+
+from holdfast_node.access import table as t
+from holdfast_node.access.changes import Change
+from holdfast_node.access.table import ENABLED, RESTORE, AccessTable, Rows
+from holdfast_node.placement import namespaces
+from holdfast_node.placement.cluster import Refusal, ids
+from holdfast_node.placement.commands import SetPlanning
+from holdfast_node.placement.policies.node_choice import new_namespace
+from holdfast_node.rpc.convert import invalid
+from holdfast_node.rpc.placement import convert
+from holdfast_node.rpc.placement.access_service import SPREAD_S, AccessWriter
+from holdfast_node.rpc.placement.leader import Handler, Leading
+from holdfast_node.rpc.service_context import ServiceContext
+
+ALL_NODES_S = 3.0
+ENTRY_BYTES = 256 << 10
+
+
+def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
+    """The restore that is under way. Raises HoldfastError unless it has this id."""
+    restore: pb.Restore | None = table.get(RESTORE)
+    if restore is None or not restore_id or restore.id != restore_id:
+        raise error(
+            Reason.CONDITION_FAILED, "this restore has ended, or another one has taken over", field="id"
+        )
+    return restore
+
+
+class CatalogCalls:
+    """Handlers of these methods."""
+
+    def __init__(self, served: ServiceContext, writer: AccessWriter) -> None:
+        self._served = served
+        self._writer = writer
+
+    def handlers(self) -> dict[str, grpc.RpcMethodHandler[Any, Any]]:
+        """The handlers by method name."""
+        acts: dict[str, Handler] = {
+            "GetCatalog": self._get, "BeginRestore": self._begin, "StageNamespace": self._stage,
+            "EndRestore": self._end,
+        }  # fmt: skip
+        return {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+
+    async def _get(self, leading: Leading, _: Any) -> pb.GetCatalogResponse:
+        state = leading.state
+        catalog = pb.Catalog(
+            cluster_id=self._served.cluster_id,
+            incarnation=state.incarnation,
+            feature_level=state.level,
+            namespaces=[
+                convert.namespace_message(space, state.row(name), leading.loads.shards)
+                for name, space in sorted(state.namespaces.items())
+            ],
+            planning=convert.planning_message(state.planning),
+            access={key: row for key, row in state.access.rows.items() if key not in (ENABLED, RESTORE)},
+            access_enabled=state.access.enabled,
+        )
+        return pb.GetCatalogResponse(
+            catalog=catalog,
+            map=map_message(leading.controller.map()),
+            first_groups=[row.group for row in state.shards.values() if not row.plan],
+            restore=state.access.get(RESTORE),
+        )
+
+    async def _store_everywhere(self, leading: Leading, restore: pb.Restore) -> None:
+        version = await self._writer.commit(leading, {RESTORE: restore.SerializeToString()})
+        if behind := await self._writer.sync.spread(version, ALL_NODES_S):
+            raise error(Reason.BUSY, f"nodes {ids(behind)} have not stored that a restore is under way")
+
+    async def _begin(self, leading: Leading, request: pb.BeginRestoreRequest) -> pb.BeginRestoreResponse:
+        names = set(request.namespaces)
+        if (
+            not request.id
+            or len(names) > namespaces.NAMESPACES_MAX
+            or not all(map(NAMESPACE_NAME.match, names))
+        ):
+            raise invalid("namespaces", "must be 1..64 of [a-z0-9._-] each, and `id` is required")
+        async with self._writer.lock:
+            restore = leading.state.access.get(RESTORE) or pb.Restore()
+            if left := sorted(set(restore.staged) - names):
+                message = f"a restore of {', '.join(left)} is unfinished: repeat it, or end it with --abort"
+                raise error(Reason.CONDITION_FAILED, message)
+            self._writer.check_nodes(need_tls=request.access_enabled)
+            restore.id, restore.namespaces[:] = request.id, sorted(names)
+            await self._store_everywhere(leading, restore)
+        return pb.BeginRestoreResponse(restore=restore)
+
+    async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
+        namespace = convert.namespace_asked(request.namespace)
+        async with self._writer.lock:
+            restore = own_restore(leading.state.access, request.id)
+            if namespace.name not in restore.namespaces:
+                raise invalid("namespace", "was not named in BeginRestore")
+            rest = namespaces.without(leading.state, namespace.name)
+            if isinstance(rest, Refusal):
+                raise convert.refusal(rest)
+            if not all(leading.loads.node(node).is_up for node in rest.members()):
+                raise error(Reason.BUSY, "a node has not reported to the placement leader: are all up?")
+            command = new_namespace(rest, leading.loads, leading.now_ms, namespace, 1, tuple(request.cuts))
+            if isinstance(command, Refusal):
+                raise convert.refusal(command)
+            restore.staged[:] = sorted({*restore.staged, namespace.name})
+            await self._store_everywhere(leading, restore)
+            answer = await self._writer.leader.propose(leading, command._replace(replace=True), dry_run=False)
+        return pb.StageNamespaceResponse(epoch=answer.epoch)
+
+    async def _end(self, leading: Leading, request: pb.EndRestoreRequest) -> pb.EndRestoreResponse:
+        async with self._writer.lock:
+            restore = own_restore(leading.state.access, request.id)
+            if restore.staged:
+                await self._old_shards_removed(leading, restore)
+            last: Rows = {RESTORE: b""}
+            if restore.whole_cluster and request.abort:
+                last = t.AWAITING_RESTORE
+            elif restore.whole_cluster:
+                await self._restore_settings(leading, request.catalog)
+                last = {**last, ENABLED: b"1"} if request.catalog.access_enabled else last
+            version = await self._writer.commit(leading, last)
+        await self._writer.sync.spread(version, SPREAD_S)
+        return pb.EndRestoreResponse()
+
+    async def _old_shards_removed(self, leading: Leading, restore: pb.Restore) -> None:
+        """Waits until no node can serve the shards that were replaced. Raises BUSY."""
+        state, deadline = leading.state, self._served.now() + ALL_NODES_S
+        while True:
+            planned = {part.group for plan in state.plans.values() for part in plan.sources}
+            planned |= {part.group for plan in state.plans.values() for part in plan.targets}
+            needed = {state.placement.group, *state.shards, *planned}
+            reports = {node: last.report for node, last in leading.controller.last_reports.items()}
+            behind = [
+                node
+                for node in state.members()
+                if node not in reports
+                or reports[node].epoch < state.epoch
+                or any(
+                    replica.group not in needed and not replica.sealed for replica in reports[node].replicas
+                )
+            ]
+            if not behind:
+                return
+            if self._served.now() > deadline:
+                names = ", ".join(restore.staged)
+                raise error(Reason.BUSY, f"nodes {ids(behind)} do not know the new shards of {names} yet")
+            await asyncio.sleep(0.05)
+
+    async def _restore_settings(self, leading: Leading, catalog: pb.Catalog) -> None:
+        """Commits planning and users. They take effect for clients when the cluster opens."""
+        kinds = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE)
+        change = Change(leading.state.access, (), leading.now_ms)
+        change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
+        try:
+            for kind in kinds:
+                list(AccessTable(1, change.rows).each(kind))
+        except WireError:
+            raise invalid("catalog.access", "is damaged") from None
+        change.check(by_token=False)
+        if catalog.access_enabled:
+            self._writer.check_nodes(need_tls=True)
+        paused = convert.policies(catalog.planning.paused, "catalog.planning")
+        planning = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
+        await self._writer.leader.propose(leading, planning, dry_run=False)
+        rows, size = {}, 0
+        for key, row in change.rows.items():
+            rows[key], size = row, size + len(key) + len(row)
+            if size > ENTRY_BYTES:
+                await self._writer.commit(leading, rows)
+                rows, size = {}, 0
+        await self._writer.commit(leading, rows)

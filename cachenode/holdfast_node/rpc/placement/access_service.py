@@ -1,0 +1,142 @@
+"""The service holdfast.v1.Access. access/changes.py has the rules; this module commits their results."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import attrgetter
+from typing import Any
+
+import grpc
+from holdfast.errors import Reason, error
+from holdfast.v1 import access_pb2 as pb
+
+from holdfast_node.access import changes
+from holdfast_node.access.changes import Change
+from holdfast_node.access.gate import ANONYMOUS
+from holdfast_node.access.table import NAMESPACE, ROLE, TOKEN, USER, Rows
+from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.node.access_sync import AccessSync
+from holdfast_node.placement.commands import ChangeAccess
+from holdfast_node.rpc.placement.leader import Handler, LeaderCalls, Leading
+from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.rpc.service_context import ServiceContext
+
+SERVICE = "holdfast.v1.Access"
+SPREAD_S = 1.0
+_CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
+    "EnableAccess": Change.enable,
+    "DisableAccess": Change.disable,
+    "SetNamespaceAccess": Change.set_namespace,
+    "SetUser": Change.set_user,
+    "DeleteUser": Change.delete_user,
+    "SetRole": Change.set_role,
+    "DeleteRole": Change.delete_role,
+    "CreateToken": Change.create_token,
+    "RevokeToken": Change.revoke_token,
+}
+
+
+class AccessWriter:
+    """Changes the access table, on the placement leader. Hold `lock` from reading the table to `commit`."""
+
+    def __init__(
+        self, leader: LeaderCalls, sync: AccessSync, nodes: Callable[[], Sequence[NodeView]]
+    ) -> None:
+        self.lock = asyncio.Lock()
+        self.leader = leader
+        self.sync = sync
+        self._nodes = nodes
+
+    async def commit(self, leading: Leading, rows: Rows) -> int:
+        """Returns the version that has the rows. Raises HoldfastError."""
+        if leading.state.level < ACCESS_LEVEL:
+            message = f"this needs feature level {ACCESS_LEVEL}: run `holdfast cluster upgrade --finalize`"
+            raise error(Reason.CONDITION_FAILED, message)
+        version = leading.state.access.version
+        if rows:
+            await self.leader.propose(leading, ChangeAccess(version, tuple(rows.items())), dry_run=False)
+        return version + bool(rows)
+
+    def check_nodes(self, *, need_tls: bool) -> None:
+        """Raises HoldfastError if a node would miss a change that all must obey, or takes plaintext."""
+        for node in self._nodes():
+            if not node.is_up:
+                raise error(Reason.CONDITION_FAILED, f"node {node.id} is down: start it, or remove it")
+            if need_tls and node.tls != "require":
+                message = (
+                    f'node {node.id} accepts plaintext: rights need TLS with tls.mode "require" on all nodes'
+                )
+                raise error(Reason.CONDITION_FAILED, message)
+
+
+class AccessService:
+    """Handlers of Access."""
+
+    def __init__(self, served: ServiceContext, writer: AccessWriter) -> None:
+        self._served = served
+        self._writer = writer
+
+    def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
+        """What to register with the server."""
+        acts: dict[str, Handler] = {name: partial(self._change, name) for name in _CHANGES}
+        acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
+        methods = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        methods["WhoAmI"] = grpc.unary_unary_rpc_method_handler(
+            self._who_am_i, pb.WhoAmIRequest.FromString, pb.WhoAmIResponse.SerializeToString
+        )
+        return grpc.method_handlers_generic_handler(SERVICE, methods)
+
+    async def _who_am_i(self, _: Any, context: Any) -> Any:
+        caller = self._served.caller(context)
+        return pb.WhoAmIResponse(
+            enabled=self._served.gate.enabled,
+            user="" if caller.name == ANONYMOUS else caller.name,
+            token_id=caller.claim.token_id,
+            rights=[
+                pb.Right(permission=permission, namespace=namespace, prefix=prefix)
+                for permission, namespace, prefix in caller.grants("Access/WhoAmI").rights
+            ],
+        )
+
+    async def _get(self, leading: Leading, _: Any) -> pb.GetAccessResponse:
+        table = leading.state.access
+        return pb.GetAccessResponse(
+            enabled=table.enabled,
+            version=table.version,
+            nodes_behind=self._writer.sync.behind(table.version) if table.rows else (),
+            namespaces=_listed(leading, NAMESPACE, ""),
+        )
+
+    async def _change(self, name: str, leading: Leading, request: Any) -> Any:
+        request.DiscardUnknownFields()  # parts of it are stored
+        async with self._writer.lock:
+            change = Change(leading.state.access, leading.state.namespaces, leading.now_ms)
+            fields = _CHANGES[name](change, request)
+            if name == "EnableAccess":
+                self._writer.check_nodes(need_tls=True)
+            change.check(by_token=bool(self._served.caller(leading.context).claim.token_id))
+            version = await self._writer.commit(leading, change.rows)
+        behind = await self._writer.sync.spread(version, SPREAD_S)
+        done = pb.AccessChange(changed=bool(change.rows), nodes_behind=behind)
+        return getattr(pb, f"{name}Response")(change=done, **fields)
+
+
+def _listed(leading: Leading, kind: str, name: str) -> list[Any]:
+    table = leading.state.access
+    if name:
+        return [changes.existing(table, kind, name)]
+    return sorted(table.each(kind), key=attrgetter("created_ms" if kind == TOKEN else "name"))
+
+
+async def _users(leading: Leading, request: Any) -> pb.ListUsersResponse:
+    return pb.ListUsersResponse(users=_listed(leading, USER, request.name))
+
+
+async def _roles(leading: Leading, request: Any) -> pb.ListRolesResponse:
+    return pb.ListRolesResponse(roles=_listed(leading, ROLE, request.name))
+
+
+async def _tokens(leading: Leading, request: Any) -> pb.ListTokensResponse:
+    return pb.ListTokensResponse(tokens=map(changes.listed, _listed(leading, TOKEN, request.id)))

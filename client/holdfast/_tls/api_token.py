@@ -1,0 +1,59 @@
+"""The API token of a client, as gRPC metadata. No error shows the token."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from holdfast.errors import HoldfastError, InvalidTypeError, Reason, error
+
+FILE_BYTES_MAX: Final = 4096
+_TOKEN: Final = re.compile(r"holdfast_[0-9A-Za-z_]{1,200}")
+
+Metadata = tuple[tuple[str, str], ...]
+
+
+class ApiToken:
+    """A token, or a file with one. It is read for each use; while it is wrong, the last one stays."""
+
+    def __init__(self, source: str | os.PathLike[str] = "") -> None:
+        """Source '': no token. Raises InvalidError."""
+        self._file = Path(source).expanduser().absolute() if isinstance(source, os.PathLike) else None
+        if isinstance(source, str):
+            self._metadata = _metadata(source, "it (for a file, pass a pathlib.Path)") if source else ()
+        elif self._file is not None:
+            self._metadata = _read(self._file)
+        else:
+            message = f"api_token: must be str or the Path of a file, not {type(source).__name__}"
+            raise InvalidTypeError(Reason.INVALID, message, field="api_token")
+
+    def metadata(self) -> Metadata:
+        """What to send with a call."""
+        if self._file is not None:
+            with contextlib.suppress(HoldfastError):
+                self._metadata = _read(self._file)
+        return self._metadata
+
+
+def _read(file: Path) -> Metadata:
+    try:
+        with file.open("rb") as source:
+            data = source.read(FILE_BYTES_MAX)
+    except OSError as problem:
+        name = "the file: give its name, not the token" if _TOKEN.fullmatch(file.name) else file
+        raise error(
+            Reason.INVALID, f"api_token: cannot read {name}: {problem.strerror}", field="api_token"
+        ) from None
+    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
+    return _metadata(data.decode(encoding, errors="replace"), str(file))
+
+
+def _metadata(text: str, source: str) -> Metadata:
+    token = text.strip().removeprefix("Bearer ")
+    if not _TOKEN.fullmatch(token):
+        message = f"api_token: {source} is not one word holdfast_..., as `holdfast token create` prints it"
+        raise error(Reason.INVALID, message, field="api_token")
+    return (("authorization", f"Bearer {token}"),)

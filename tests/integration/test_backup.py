@@ -1,0 +1,194 @@
+"""Backups of real clusters: the whole cluster after its loss, one namespace, and what goes wrong."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from pathlib import Path
+
+import holdfast
+import pytest
+from holdfast import MarkKind
+from holdfast.cli.backup import store
+from holdfast.cli.commands import CommandError
+
+from tests.integration.command_line import Holdfast
+from tests.integration.process_cluster import running, verified
+from tests.integration.relocation import move
+from tests.integration.secured_cluster import SecuredCluster, all_connected, command, secured
+
+KEYS = {f"k{i:04d}".encode(): b"v%d" % i for i in range(3000)} | {b"\xff\x00": b"", b"large": bytes(1 << 20)}
+
+
+def content(client):
+    return {item.key: item.value for item in client.scan(prefix="")}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(280)
+def test_a_lost_cluster_returns_on_more_nodes(tmp_path):
+    """With keys, times to live, policies and users. A running client never sees it empty, and goes on."""
+    with secured(tmp_path / "old", 1) as old:
+        old.run("namespace create fleet --hashed --shards 3 --noevict --budget 8MiB")
+        token = old.user("app", "read write -n fleet")
+        with (
+            old.connect(token, namespace="fleet") as client,
+            client.watch(prefix="late", or_snapshot=True) as watch,
+        ):
+            client.put_many(KEYS)
+            client.put("brief", "v", ttl=1000)
+            old.run(f"backup create {tmp_path}/backups")
+            lost = client.put("late", "lost").revision
+            while not isinstance(watch.next(), holdfast.Event):
+                pass
+            old.close()
+
+            new = SecuredCluster(tmp_path / "new", 3, old.certificates, RESTORE="true")
+            places = {new.address(1): old.address(1)}
+            with contextlib.closing(new):
+                for node in new.nodes.values():
+                    move(node, places)
+                new.start()
+                all_connected(new)
+                with pytest.raises((TimeoutError, ConnectionError)):
+                    client.get("k0001", timeout_s=2)
+                assert new.run(f"backup restore {tmp_path}/backups")["rights_enabled"]
+
+                assert content(client) == KEYS | {b"brief": b"v"}
+                assert 0 < client.get("brief").ttl_ms < 1_000_000
+                assert client.put("late", "new").revision > lost
+                kinds = []
+                while not isinstance(item := watch.next(), holdfast.Event):
+                    kinds.append(item.kind)
+                assert (MarkKind.SNAPSHOT_BEGINS in kinds, item.value) == (True, b"new")
+                assert new.run("get k", 3, {"HOLDFAST_TOKEN": token})["reason"] == "PERMISSION_DENIED"
+                policy = new.run("namespace show fleet")
+                assert (policy["eviction"], policy["budget_bytes"], policy["shards"]) == (
+                    "noevict",
+                    8 << 20,
+                    3,
+                )
+                verified(new)
+                new.close()
+                new.start()
+                assert client.get("late").value == b"new"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("backup"), splits=("k1", "k2")) as found:
+        all_connected(found)
+        with holdfast.connect_blocking(found.endpoints, timeout_s=30) as client:
+            client.put_many(KEYS)
+        found.backup = command(found, f"backup create {found.home}/backups")["backup"]
+        yield found
+
+
+def content_of(cluster, namespace, timeout_s=30):
+    with holdfast.connect_blocking(cluster.endpoints, namespace=namespace, timeout_s=30) as client:
+        client.get("any", timeout_s=timeout_s)
+        return content(client)
+
+
+def test_a_namespace_with_keys_is_not_overwritten(cluster):
+    """It can be restored beside itself. A watch of the empty target is told that it cannot continue."""
+    assert "is not empty" in command(cluster, f"backup restore {cluster.backup}", 3)["error"]
+    command(cluster, "namespace create beside")
+    with holdfast.connect_blocking(cluster.endpoints, namespace="beside", timeout_s=30) as client:
+        with client.watch(prefix="", or_snapshot=True) as first:
+            assert [first.next().kind, first.next().kind][1] is MarkKind.CAUGHT_UP
+        with client.watch(prefix="", from_=first.points) as watch:
+            command(cluster, f"backup restore {cluster.backup} -n default --as beside")
+            with pytest.raises(holdfast.RefusedError, match="COMPACTED"):
+                watch.next()
+        assert content(client) == KEYS
+
+
+def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):
+    """The later of two images counts for a range, so a key that was deleted in between stays deleted."""
+    command(cluster, f"backup restore {cluster.backup} -n default --as moving")
+    groups = [str(command(cluster, f"shard locate k{i} -n moving")["group"]) for i in range(3)]
+    other, writer = Holdfast(cluster.endpoints), store.Folder.writer
+
+    def reshaping(folder, group):
+        monkeypatch.undo()
+        other.json("del", "k2000", "-n", "moving")
+        other.json("shard", "merge", *groups[1:], "--wait")
+        other.json("shard", "split", groups[0], "--at", "k05", "--wait")
+        return writer(folder, group)
+
+    monkeypatch.setattr(store.Folder, "writer", reshaping)
+    backup = command(cluster, f"backup create {tmp_path} -n moving")["backup"]
+    command(cluster, f"backup restore {backup} -n moving --as moved")
+
+    assert KEYS.items() ^ content_of(cluster, "moved").items() == {(b"k2000", b"v2000")}
+
+
+@pytest.mark.parametrize("end", ["repeat", "abort"])
+def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
+    """Other namespaces serve."""
+    read, line, reads = store.Folder.read, f"backup restore {cluster.backup} -n default --as {end}", []
+
+    def failing(folder, image):
+        reads.append(image)
+        if len(reads) == 6:  # after the check of all three, and two of them
+            raise CommandError("the store is gone")
+        return read(folder, image)
+
+    monkeypatch.setattr(store.Folder, "read", failing)
+    assert "--abort" in command(cluster, line, 4)["error"]
+    with pytest.raises((TimeoutError, ConnectionError)):
+        content_of(cluster, end, timeout_s=1)
+    assert content_of(cluster, "default") == KEYS
+
+    command(cluster, line if end == "repeat" else "backup restore --abort")
+    assert content_of(cluster, end) == (KEYS if end == "repeat" else {})
+
+
+@pytest.mark.parametrize(
+    ("name", "change", "cause"),
+    [
+        ("shard-3.gz", None, "is missing"),
+        ("shard-3.gz", lambda data: data[:-9], "is cut or damaged"),
+        ("shard-3.gz", lambda data: b"", "checksum differs"),
+        ("shard-3.gz", lambda data: data[:500] + bytes([data[500] ^ 1]) + data[501:], "damaged"),
+        ("manifest.json", None, "is unfinished"),
+        ("manifest.json", lambda data: data[:200], "is cut"),
+        ("manifest.json", lambda data: b"[]", "not that of a Holdfast backup"),
+        ("manifest.json", lambda data: data.replace(b'"test"', b'"prod"'), "was changed"),
+        ("manifest.json", lambda data: data.replace(b'"format": 1', b'"format": 2'), "newer version"),
+    ],
+)
+def test_a_damaged_backup_changes_nothing(cluster, tmp_path, name, change, cause):
+    """verify and restore name the file."""
+    file = shutil.copytree(cluster.backup, tmp_path / "copy") / name
+    file.unlink() if change is None else file.write_bytes(change(file.read_bytes()))
+    version = command(cluster, "auth status")["version"]
+
+    for line in (f"verify {file.parent}", f"restore {file.parent} -n default --as never"):
+        message = command(cluster, f"backup {line}", 1)["error"]
+        assert (cause in message, name in message) == (True, True), message
+    assert command(cluster, "auth status")["version"] == version
+
+
+def test_a_backup_of_another_cluster_needs_a_flag(cluster, tmp_path):
+    """With it, three nodes are restored on one."""
+    with running(tmp_path, nodes=1, environment={"HOLDFAST_CLUSTER_ID": "other"}) as other:
+        assert "--other-cluster" in command(other, f"backup restore {cluster.backup}", 3)["error"]
+        command(other, f"backup restore {cluster.backup} --other-cluster")
+        assert content_of(other, "default") == KEYS
+
+
+def test_retention_deletes_only_older_backups_of_the_same_kind(cluster, tmp_path):
+    """Those of one namespace, or of a cluster that was created again, do not replace others."""
+    place = tmp_path / "place"
+    whole = shutil.copytree(cluster.backup, place / Path(cluster.backup).name)
+    parts = [command(cluster, f"backup create {place} -n default --keep 2")["backup"] for _ in range(3)]
+    with running(tmp_path, nodes=1) as rebuilt:
+        empty = command(rebuilt, f"backup create {place} --keep 1")["backup"]
+
+    assert [row["backup"] for row in command(cluster, f"backup list {place}")] == [
+        str(whole),
+        *parts[1:],
+        empty,
+    ]

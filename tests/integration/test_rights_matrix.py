@@ -1,0 +1,241 @@
+"""Caller x right x path x read level, on the leader, a follower and a node without a replica.
+
+What each caller may do is written out here by hand, independently of the code that decides it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import time
+
+import grpc
+import pytest
+from google.protobuf.message_factory import GetMessageClass
+from holdfast import Reason
+from holdfast.v1 import access_pb2, backup_pb2, placement_pb2
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
+
+from tests.integration.secured_cluster import secured
+
+pytestmark = pytest.mark.timeout(280)
+
+OWN, NEAR, ALL = b"dev-1/", b"dev-10/", b""
+NAMESPACES = ("default", "hashed")
+# Caller -> what it may do with the keys of each of these prefixes. None: it is nobody.
+MAY = {
+    "admin": {OWN: "rw", NEAR: "rw", ALL: "rw"},
+    "owner": {OWN: "rw", NEAR: "rw", ALL: "rw"},
+    "saver": {OWN: "r", NEAR: "r", ALL: "r"},
+    "reader": {OWN: "r"},
+    "writer": {OWN: "w"},
+    "device by token": {OWN: "rw"},
+    "device by certificate": {OWN: "rw"},
+    "observer": {},
+    "neighbour": {},
+    "stranger": None,
+    "expired": None,
+    "revoked": None,
+    "forged": None,
+}
+LEVELS = [{"level": f"LEVEL_{name}"} for name in ("LINEARIZABLE", "SESSION", "ANY")]
+LEVELS.append({"level": "LEVEL_BOUNDED", "bound_ms": 60_000})
+REFUSALS = {"UNAUTHENTICATED", "PERMISSION_DENIED"}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    closed = {"AUTH_OPEN_METRICS": "false", "AUTH_OPEN_HEALTH": "false"}
+    with secured(tmp_path_factory.mktemp("rights"), **closed) as found:
+        for line in (
+            "plan pause --all",
+            "namespace create hashed --hashed --unit 1",
+            "namespace create hidden",
+        ):
+            found.run(line)
+        found.join()
+        both = lambda right: [f"{right} -n {name}" for name in NAMESPACES]
+        found.tokens = {
+            "admin": found.token,
+            "owner": found.user("owner", *both("admin")),
+            "saver": found.user("saver", "read monitor -n *"),
+            "reader": found.user("reader", *both("read --prefix dev-1/")),
+            "writer": found.user("writer", *both("write --prefix dev-1/")),
+            "observer": found.user("observer", "monitor -n *"),
+            "neighbour": found.user("neighbour", "read write -n hidden"),
+            "revoked": found.user("device", *both("read write --prefix {user}/")),
+            "expired": found.run("token create admin --ttl 1ms")["secret"],
+            "forged": found.token[:-4] + "zzzz",
+        }
+        found.run("user create dev-* --role device")
+        found.run(f"token revoke {found.tokens['revoked']}")
+        found.tokens["device by token"] = found.run("token create dev-1")["secret"]
+        found.settle()
+        yield found
+
+
+def ways(cluster, caller):
+    """A channel to each node, and the caller's metadata. Every caller also claims to speak for admin."""
+    tls = cluster.certificates.client("dev-1" if caller == "device by certificate" else "stranger")
+    token = cluster.tokens.get(caller)
+    metadata = [("holdfast-for", "admin:"), *([("authorization", f"Bearer {token}")] if token else [])]
+    for node in cluster.nodes.values():
+        with node.channel(tls) as channel:
+            yield channel, {"metadata": metadata, "timeout": 30}
+
+
+def status(call, *arguments, **options):
+    try:
+        answer = call(*arguments, **options)
+    except grpc.RpcError as failure:
+        return failure.code().name
+    return answer if isinstance(answer, str) else "OK"
+
+
+def expected(caller, prefix, needs):
+    if MAY[caller] is None:
+        return "UNAUTHENTICATED"
+    return "OK" if set(needs) <= set(MAY[caller].get(prefix, "")) else "PERMISSION_DENIED"
+
+
+def operations(prefix, keys):
+    """What each needs, its kind, and its fields."""
+    key = prefix + b"k"
+    yield from (("r", "get", level) for level in LEVELS)
+    yield from (("r", "scan", {"range": keys, **level}) for level in LEVELS)
+    yield "w", "delete", {"range": keys}
+    yield "w", "compare_and_set", {"value": b"1"}
+    yield "w", "put", {"value": b"1"}
+    yield "rw", "put", {"value": b"1", "return_previous": True}
+    yield "rw", "increment", {"by": 1}
+    yield "w", "touch", {"ttl_ms": 60_000}
+    yield "r", "txn", {"compares": [{"key": key, "exists": True}]}
+    yield "r", "txn", {"otherwise": [{"key": key, "get": {}}]}
+    yield "w", "txn", {"then": [{"key": key, "put": {"value": b"1"}}]}
+    yield "rw", "delete", {"return_previous": True}
+    yield "w", "delete", {}
+
+
+def unary(channel, options, namespace, key, kind, fields):
+    name = kind.title().replace("_", "")
+    request = getattr(pb, f"{name}Request")
+    where = (
+        {"namespace": namespace}
+        if kind in ("scan", "txn")
+        else {"key": {"namespace": namespace, "key": key or None}}
+    )
+    getattr(CacheStub(channel), name)(request(**where, **{kind: fields}), **options)
+
+
+def streamed(channel, options, namespace, key, kind, fields):
+    until = 0 if kind in ("get", "scan") else int(time.time() * 1000) + 60_000
+    operation = pb.Operation(sequence=1, key=key, not_after_ms=until, **{kind: fields})
+    frame = pb.StreamRequest(
+        hello={"session": os.urandom(16)}, namespace=namespace, operations=[operation], forwarded_for="admin:"
+    )
+    (answers,) = [
+        a for response in CacheStub(channel).Stream(iter([frame]), **options) for a in response.answers
+    ]
+    return routed(answers.results[0].error.reason)
+
+
+def watched(channel, options, namespace, keys):
+    request = pb.WatchRequest(watch=1, start={"namespace": namespace, "range": keys})
+    call = WatchStub(channel).Watch(iter([request]), **options)
+    reason = next(call).cancelled.reason
+    call.cancel()
+    return routed(reason)
+
+
+def routed(reason):
+    """On a stream, a node that cannot serve a permitted operation names another one."""
+    return "OK" if reason in (0, Reason.NOT_LEADER, Reason.WRONG_SHARD) else Reason(reason).name
+
+
+@pytest.mark.parametrize("caller", MAY)
+def test_operations_on_keys(cluster, caller):
+    """Nothing leaks, and nothing allowed is refused."""
+    wrong = []
+    for node, (channel, options) in enumerate(ways(cluster, caller), 1):
+        for namespace, prefix in itertools.product(NAMESPACES, (OWN, NEAR, ALL)):
+            keys = {"prefix": prefix, **({"places": {}} if namespace == "hashed" else {})}
+            history = pb.HistoryRequest(key={"namespace": namespace, "key": prefix + b"k"})
+            seen = [
+                ("r", "watch", status(watched, channel, options, namespace, keys)),
+                ("r", "history", status(CacheStub(channel).History, history, **options)),
+            ]
+            for path, (needs, kind, fields) in itertools.product((unary, streamed), operations(prefix, keys)):
+                key = b"" if kind == "txn" or "range" in fields else prefix + b"k"
+                found = status(path, channel, options, namespace, key, kind, fields)
+                seen.append((needs, f"{path.__name__} {kind} {fields}", found))
+            wrong += [(node, namespace, prefix, *s) for s in seen if s[2] != expected(caller, prefix, s[0])]
+    assert wrong == []
+
+
+FOR_ALL = {"WhoAmI", "GetMap", "WatchMap", "ListNamespaces"}
+TO_MONITOR = {
+    "ListNodes",
+    "ListReplicas",
+    "ListPlans",
+    "GetPlan",
+    "GetPlanning",
+    "ExplainPlanning",
+    "GetUpgrade",
+}
+FURTHER = {
+    "observer": TO_MONITOR,
+    "saver": TO_MONITOR | {"GetCatalog", "ReadShard"},
+    "owner": {"SetNamespace", "DeleteNamespace"},
+}
+
+
+def first_answer(channel, path, data, options):
+    call = channel.unary_stream(path)(data, **options)
+    next(call)
+    call.cancel()
+
+
+@pytest.mark.parametrize("caller", list(MAY)[1:])
+def test_all_other_methods_and_pages(cluster, caller):
+    """Each method of the protos, so also one that is added later. Health and reflection need any user."""
+    services = [
+        s for m in (placement_pb2, access_pb2, backup_pb2) for s in m.DESCRIPTOR.services_by_name.values()
+    ]
+    calls = dict.fromkeys(("/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"), b"")
+    calls["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"] = b"\x3a\x00"
+    for method in (method for service in services for method in service.methods):
+        named = {"name": "default"} if method.name in FURTHER["owner"] else {}
+        request = GetMessageClass(method.input_type)(**named)
+        calls[f"/{method.containing_service.full_name}/{method.name}"] = request.SerializeToString()
+    allowed = FOR_ALL | FURTHER.get(caller, set()) | {"Check", "Watch", "ServerReflectionInfo"}
+
+    for channel, options in ways(cluster, caller):
+        found = {
+            path.split("/")[2]: status(first_answer, channel, path, data, options)
+            for path, data in calls.items()
+        }
+        assert {name for name in found if found[name] not in REFUSALS} == (
+            set() if MAY[caller] is None else allowed
+        )
+        assert REFUSALS & set(found.values()) == {expected(caller, b"none", "r")}
+    token = cluster.tokens.get(caller, "")
+    page = 200 if caller in ("observer", "saver") else 403 if token and MAY[caller] is not None else 401
+    assert [cluster.nodes[2].ask(path, token)[0] for path in ("/metrics", "/healthz")] == [page, 200]
+
+
+def test_a_refusal_does_not_show_what_exists(cluster):
+    """Neither does the map. A caller cannot pass for a node."""
+    for channel, options in ways(cluster, "reader"):
+        answers = set()
+        for namespace in ("hidden", "absent"):
+            with pytest.raises(grpc.RpcError) as refused:
+                unary(channel, options, namespace, b"k", "get", {})
+            answers.add(refused.value.details().replace(namespace, ""))
+        assert len(answers) == 1
+        for path in ("Placement/GetMap", "Placement/ListNamespaces"):
+            assert b"hidden" not in channel.unary_unary(f"/holdfast.v1.{path}")(b"", **options)
+        hello = pb.StreamRequest(hello={"session": bytes(16)})
+        assert "hidden" not in str(list(CacheStub(channel).Stream(iter([hello]), **options)))
+        as_node = {**options, "metadata": [*options["metadata"], ("holdfast-node", "guess")]}
+        assert status(unary, channel, as_node, "hidden", b"k", "get", {}) == "UNAVAILABLE"
