@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from holdfast._connect import connect
+    from holdfast._network.settings import Tls
     from holdfast._protocol.arguments import Compare, Step
-    from holdfast._tls.settings import Tls
     from holdfast.blocking import BlockingClient, BlockingWatch, connect_blocking
     from holdfast.client import Client
     from holdfast.errors import (
@@ -118,7 +118,7 @@ _HOME = {
     "connect": "_connect",
     "Compare": "_protocol.arguments",
     "Step": "_protocol.arguments",
-    "Tls": "_tls.settings",
+    "Tls": "_network.settings",
     "Watch": "watch",
 } | {name: "errors" for name in __all__ if name.endswith("Error") or name == "Reason"}
 

@@ -22,9 +22,9 @@ import warnings
 import weakref
 from typing import Any, Final
 
+from holdfast._network.channels import EOF, BytesStream, describe
 from holdfast._protocol import wire
 from holdfast._session import retry
-from holdfast._session.channels import EOF, BytesStream, describe
 from holdfast._session.session import Session
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange

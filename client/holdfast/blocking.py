@@ -22,10 +22,10 @@ from functools import wraps
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, ParamSpec, Self, TypeVar
 
+from holdfast._network.settings import Tls
 from holdfast._process import fork_guard, green_threads
 from holdfast._process.home_loop import CLOSED
 from holdfast._protocol.argument_types import real
-from holdfast._tls.settings import Tls
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE

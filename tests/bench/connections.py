@@ -12,8 +12,8 @@ import sys
 
 import uvloop
 from grpc import aio
+from holdfast._network.channels import OPTIONS
 from holdfast._protocol import wire
-from holdfast._session.channels import OPTIONS
 
 from tests.bench.generator import say, settle, wait_for_start
 

@@ -20,7 +20,7 @@ from typing import Any
 import grpc
 import uvloop
 from grpc import aio
-from holdfast._session.channels import EOF, OPTIONS
+from holdfast._network.channels import EOF, OPTIONS
 
 from tests.bench import percentiles
 from tests.bench.generator import say, settle, wait_for_start

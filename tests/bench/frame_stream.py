@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import Any
 
 from grpc import aio
+from holdfast._network.channels import EOF, OPTIONS
 from holdfast._protocol import wire
-from holdfast._session.channels import EOF, OPTIONS
 
 Take = Callable[[Any, float], None]
 """Receives an Answers message and its time of arrival (perf_counter)."""

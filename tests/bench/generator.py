@@ -17,7 +17,7 @@ from typing import Any
 
 import holdfast
 import uvloop
-from holdfast._session import channels
+from holdfast._network import channels
 
 from tests.bench import percentiles, traffic
 from tests.bench.closed_loop import Tally, closed_loop

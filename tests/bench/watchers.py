@@ -23,8 +23,8 @@ from typing import Any
 import holdfast
 import uvloop
 from grpc import aio
+from holdfast._network.channels import EOF, OPTIONS
 from holdfast._protocol import wire
-from holdfast._session.channels import EOF, OPTIONS
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange, prefix_end
 
 from tests.bench import percentiles

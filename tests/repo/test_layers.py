@@ -116,7 +116,7 @@ STOPS_AT = {
         "holdfast.watch",
         "holdfast._protocol.wire",
         "holdfast._shard_messages",
-        "holdfast._session.channels",
+        "holdfast._network.channels",
         "holdfast.cli.placement.client",
         "holdfast.cli.placement.*",
         "holdfast.cli.backup.*",

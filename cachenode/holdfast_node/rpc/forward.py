@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from typing import Any
 
 import grpc
-from holdfast._tls.channel_pool import ChannelPool
+from holdfast._network.channel_pool import ChannelPool
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_node.access.gate import ANONYMOUS, NODE

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._session.channels import Channels
+from holdfast._network.channels import Channels
 from holdfast._session.session_log import SessionLog
 from holdfast._session.stream_pool import Spawn
 from holdfast.errors import HoldfastError, Reason, TlsError, error

@@ -10,7 +10,7 @@ import random
 from collections.abc import Coroutine
 from typing import Any, Final, Protocol
 
-from holdfast._session.channels import Channels, describe
+from holdfast._network.channels import Channels, describe
 from holdfast._session.stream_pool import StreamPool
 from holdfast.shardmap import ShardMap
 

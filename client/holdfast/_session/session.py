@@ -23,12 +23,12 @@ import random
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from holdfast._network.channels import Channels
 from holdfast._process import fork_guard
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
 from holdfast._protocol import wire
 from holdfast._session import retry
 from holdfast._session.call import SESSION, WRITE, Call, HedgedRead
-from holdfast._session.channels import Channels
 from holdfast._session.cluster_identity import ClusterIdentity
 from holdfast._session.connection_failures import ConnectionFailures
 from holdfast._session.deadlines import Deadlines

@@ -19,10 +19,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
+from holdfast._network.channels import EOF, BytesStream, describe, refusal_of
 from holdfast._process import awake, dial_slots
 from holdfast._protocol import wire
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
-from holdfast._session.channels import EOF, BytesStream, describe, refusal_of
 from holdfast._session.liveness import CHECK_INTERVAL_S, PeerLiveness
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served

@@ -19,8 +19,8 @@ import random
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
+from holdfast._network.channels import Channels
 from holdfast._session.call import Call
-from holdfast._session.channels import Channels
 from holdfast._session.liveness import SLACK_MAX
 from holdfast._session.router import Router
 from holdfast._session.stream import NodeStream

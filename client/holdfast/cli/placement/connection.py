@@ -23,9 +23,9 @@ import grpc
 import grpc.aio
 
 from holdfast._connect import find_credentials, find_token, parse_endpoints
-from holdfast._session.channels import MESSAGE_BYTES_MAX, refusal_of
-from holdfast._tls.channel_pool import ChannelPool
-from holdfast._tls.settings import Tls
+from holdfast._network.channel_pool import ChannelPool
+from holdfast._network.channels import MESSAGE_BYTES_MAX, refusal_of
+from holdfast._network.settings import Tls
 from holdfast.cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome

@@ -6,7 +6,8 @@ import socket
 import holdfast
 import pytest
 from holdfast import Level
-from holdfast._session import channels, stream, stream_pool
+from holdfast._network import channels
+from holdfast._session import stream, stream_pool
 
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster
 

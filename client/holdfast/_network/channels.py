@@ -14,10 +14,10 @@ from typing import Any, Final, Protocol
 import grpc
 from grpc import aio
 
+from holdfast._network.api_token import ApiToken, Metadata
+from holdfast._network.channel_pool import ChannelPool
+from holdfast._network.credentials import Credentials
 from holdfast._protocol import wire
-from holdfast._tls.api_token import ApiToken, Metadata
-from holdfast._tls.channel_pool import ChannelPool
-from holdfast._tls.credentials import Credentials
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import types_pb2
