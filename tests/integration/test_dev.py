@@ -104,3 +104,16 @@ def test_a_lost_data_directory_is_not_recreated(tmp_path):
     assert done.returncode == 1
     assert "node 3" in done.stderr
     assert not (tmp_path / "node-3" / "data" / "node.json").exists()
+
+
+def test_a_secure_cluster_prints_its_token_once(tmp_path, monkeypatch):
+    """It stays secure without the flag."""
+    base = free_base_port()
+    with dev(tmp_path, base, "--secure", "--nodes", "1") as first:
+        first.stop(signal.SIGTERM)
+    monkeypatch.setenv("HOLDFAST_TLS_CA", first.facts["tls_ca"])
+    with dev(tmp_path, base) as cluster:
+        assert cluster.facts["token"] is None
+        assert "needs an API token" in cluster.run("put", "k", "v").stderr
+        monkeypatch.setenv("HOLDFAST_TOKEN", first.facts["token"])
+        assert cluster.json("put", "k", "v")["revision"] == 1

@@ -166,13 +166,14 @@ def test_alerts_fire_as_their_cases_say():
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
-def test_the_unit_file_is_accepted_by_systemd(tmp_path):
+@pytest.mark.parametrize("name", ["holdfast.service", "backup/holdfast-backup.service"])
+def test_the_unit_file_is_accepted_by_systemd(name, tmp_path):
     """systemd-analyze reports no problem if the program exists."""
     program = tmp_path / "holdfast"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
     unit = tmp_path / "holdfast.service"
-    text = (DEPLOY / "holdfast.service").read_text().replace("/opt/holdfast/bin/holdfast", str(program))
+    text = (DEPLOY / name).read_text().replace("/opt/holdfast/bin/holdfast", str(program))
     # Users and documentation depend on the host.
     unit.write_text(re.sub(r"(?m)^(User|Group|Documentation)=.*\n", "", text))
 

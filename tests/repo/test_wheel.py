@@ -34,7 +34,7 @@ ENVIRONMENT = {
     "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",
 }
 # Environment variables that set an option of the command line.
-VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS", "VARIABLES[field]"}  # the last: _tls/settings.py
+VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS", "VARIABLES[field]"}  # the last: _network/settings.py
 # All settings of a node, from file, environment or flag. Add a new one only after checking that no value
 # within its bounds weakens a safety rule of the guard, the WAL or reads.
 JUDGED = {
@@ -46,10 +46,11 @@ JUDGED = {
     "namespaces[].name", "namespaces[].budget_bytes", "namespaces[].eviction", "namespaces[].strict_ttl",
     "namespaces[].splits", "peer_port", "nodes[].peer_port", "initial_level", "insecure", "connections_max",
     "tls.ca_file", "tls.cert_file", "tls.key_file", "tls.mode", "tls.node_names", "tls.require_client_cert",
-    "tls.connection_age_ms",
+    "tls.connection_age_ms", "restore", "join_token", "auth.open_metrics", "auth.open_health",
+    "auth.open_reflection", "audit.file", "audit.when_full", "audit.file_bytes_max", "audit.files_max",
 }  # fmt: skip
 FLAGS = {
-    "-h", "--help", "--config", "--init", "--join", "--address", "--advertise", "--http-address",
+    "-h", "--help", "--config", "--init", "--restore", "--join", "--address", "--advertise", "--http-address",
     "--data-dir", "--zone", "--weight", "--peer-port", "--insecure", "--tls-ca", "--tls-cert", "--tls-key",
 }  # fmt: skip
 

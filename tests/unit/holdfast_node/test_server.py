@@ -138,6 +138,8 @@ def test_reflection_answers_both_versions(tmp_path: Path) -> None:
                     "grpc.health.v1.Health",
                     "grpc.reflection.v1.ServerReflection",
                     "grpc.reflection.v1alpha.ServerReflection",
+                    "holdfast.v1.Access",
+                    "holdfast.v1.Backup",
                     "holdfast.v1.Cache",
                     "holdfast.v1.Placement",
                     "holdfast.v1.Watch",

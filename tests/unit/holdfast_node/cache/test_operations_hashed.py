@@ -253,3 +253,12 @@ def test_operations_of_other_namespaces_contain_no_places() -> None:
 
     assert isinstance(op, Op)
     assert (op.key, op.among) == (b"k", None)
+
+
+def test_the_next_page_names_no_key_outside_of_the_prefix() -> None:
+    """The caller may have no right to it."""
+    state = filled(
+        *(b"%s%d/x" % (name, i) for i in range(40) for name in (b"a-secret", b"mine", b"z-secret"))
+    )
+
+    assert not any(b"secret" in scan(state, b"mine", limit=limit).page.next for limit in range(1, 40))

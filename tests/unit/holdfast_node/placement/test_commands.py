@@ -39,14 +39,16 @@ COMMANDS = (
     Abort(9),
 )
 
-OF_LEVEL_1 = {
+OF_LATER_LEVELS = {
     c.RaiseLevel(1, (1, 2)): "0f01080112020102",
     c.JoinNode("", 0, program_level=1, peer_port=9): "020240014809",
     c.Bootstrap((), (), (), (), level=1, incarnation=5): "010228013005",
+    c.ChangeAccess(3, (("a", b"b"),)): "1001080312060a0161120162",
+    c.Bootstrap((), (), (), (), level=2, incarnation=5, awaits_restore=True): "0103280230053801",
 }
 
 
-@pytest.mark.parametrize("command", [*COMMANDS, *OF_LEVEL_1], ids=lambda command: type(command).__name__)
+@pytest.mark.parametrize("command", [*COMMANDS, *OF_LATER_LEVELS], ids=lambda command: type(command).__name__)
 def test_a_command_is_decoded_as_it_was_encoded(command):
     """With all fields. An absent field differs from zero."""
     assert c.decode(c.encode(command)) == command
@@ -54,7 +56,7 @@ def test_a_command_is_decoded_as_it_was_encoded(command):
 
 def test_every_kind_of_command_has_an_example_here():
     """So these tests cover all of them."""
-    assert {type(command) for command in (*COMMANDS, *OF_LEVEL_1)} == set(c._KINDS)
+    assert {type(command) for command in (*COMMANDS, *OF_LATER_LEVELS)} == set(c._KINDS)
 
 
 def test_the_bytes_of_commands_never_change():
@@ -63,7 +65,7 @@ def test_the_bytes_of_commands_never_change():
 
     assert hashlib.sha256(b"".join(map(c.encode, first))).hexdigest()[:16] == "2670c1034c70e4f9"
     assert b"".join(map(c.encode, later)).hex() == "0d010a0c080910011a060804220203040e010809"
-    assert {command: c.encode(command).hex() for command in OF_LEVEL_1} == OF_LEVEL_1
+    assert {command: c.encode(command).hex() for command in OF_LATER_LEVELS} == OF_LATER_LEVELS
 
 
 @pytest.mark.parametrize("data", [b"", b"\x01", b"\x00\x01", b"\x63\x01", b"\x01\x02", b"\x09\x01\x08\x63"])

@@ -36,6 +36,18 @@ def restored(chunks):
     return PlacementState.restored(builder)
 
 
+def test_the_access_table_is_part_of_the_state():
+    """With its version."""
+    state = cluster(3).state
+    state.level = 2
+    before = state.digest()
+    state.apply(c.ChangeAccess(1, tuple((f"user/{i}", b"row") for i in range(3000))))
+    again = restored(state.freeze().chunks())
+
+    assert (again.access.version, len(again.access.rows)) == (2, 3000)
+    assert again.digest() == state.digest() != before
+
+
 def test_a_restored_state_equals_the_original():
     """With every field, through chunks."""
     state = lived()

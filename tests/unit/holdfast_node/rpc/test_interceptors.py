@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -15,6 +16,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.interceptors import Guard
+from holdfast_node.rpc.service_context import ServiceContext
 
 from tests.one_node import error_of, free_ports
 
@@ -51,7 +53,11 @@ def call(
         return pb.PutResponse(revision=1)
 
     async def main() -> Any:
-        server = grpc.aio.server(interceptors=(Guard(traffic),))
+        served = ServiceContext("test", 1, None, traffic, float, int, str)
+        config = SimpleNamespace(
+            tls=None, audit=SimpleNamespace(always=False), open_health=True, open_reflection=True
+        )
+        server = grpc.aio.server(interceptors=(Guard(served, config),))
         handler = grpc.unary_unary_rpc_method_handler(
             put, pb.PutRequest.FromString, pb.PutResponse.SerializeToString
         )

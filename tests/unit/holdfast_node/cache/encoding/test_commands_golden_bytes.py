@@ -50,6 +50,14 @@ GOLDEN_ENTRIES = {
     ),
     "abort": (commands.encode_abort(STAMP, 5), "070105040302010000000805"),
     "raise level": (commands.encode_level(STAMP, 1), "090105040302010000000801"),
+    "batch with an author": (
+        commands.encode_batch(STAMP, [Run(b"", 0, [b"o"], "a")]),
+        "010305040302010000000a061a016f220161",
+    ),
+    "restored keys": (
+        commands.encode_restored(STAMP, commands.RestoredKeys([b"k"], [bytes(17)], 1, 2)),
+        "0a0105040302010000000a016b1211" + "00" * 17 + "18012002",
+    ),
     "unseal": (commands.encode_unseal(STAMP, 300), "0801050403020100000008ac02"),
 }
 
@@ -133,6 +141,13 @@ def test_every_stored_field_has_its_number() -> None:
 
 
 GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
+    "Event.author": (6, 9),
+    "Event.stamp_ms": (7, 4),
+    "Run.author": (4, 9),
+    "RestoreKeys.places": (1, 12),
+    "RestoreKeys.records": (2, 12),
+    "RestoreKeys.stamp_ms": (3, 4),
+    "RestoreKeys.revision": (4, 4),
     "Head.level": (12, 13),
     "RaiseLevel.level": (1, 13),
     "Batch.runs": (1, 11),

@@ -8,6 +8,7 @@ import pytest
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
+from holdfast_node.cache.keyspace.history import author_of
 from holdfast_node.cache.seal import OtherSource, Seal, Target
 from holdfast_node.cache.state import State
 from holdfast_node.limits import CHUNK_BYTES_MAX
@@ -40,6 +41,25 @@ def test_a_restored_state_equals_the_original() -> None:
     assert twin.next_deadline() == state.next_deadline()
     put(twin, b"k00001", b"other")
     assert twin.digest() != state.digest()
+
+
+def test_authors_are_part_of_the_state() -> None:
+    """They survive a snapshot and a split, and replicas with different ones have different digests."""
+    states = {author: State() for author in ("ann", "bob")}
+    for author, state in states.items():
+        state.apply(commands.encode_level(STAMP, 2))
+        runs = [Run(b"", 0, [operation("put", b"a")], author), Run(b"", 0, [operation("put", b"b")])]
+        state.apply(commands.encode_batch(STAMP, runs))
+    assert copy_of(states["ann"]).digest() == states["ann"].digest() != states["bob"].digest()
+
+    states["ann"].apply(
+        commands.encode_seal(STAMP, Seal(1, True, (Target(7, b"", b"m", (1,)),))), None, (9, 2)
+    )
+    part = copy_of(states["ann"].cut(b"", b"m", 2))
+    assert [author_of(event) for piece in part.history() for event in piece.events] == [
+        ("ann", STAMP),
+        ("", 0),
+    ]
 
 
 def test_restored_events_share_the_records() -> None:
@@ -146,7 +166,7 @@ def chunks_of(state: State) -> list[bytes]:
 
 def test_a_snapshot_of_another_format_is_refused() -> None:
     """The message names the unknown format."""
-    for unknown in (1, 4):
+    for unknown in (1, 5):
         head = pb.Chunk(head=pb.Head(format=unknown))
         refused([head.SerializeToString()], f"format {unknown} is not known; this release reads 2 to 4")
     refused([b""], "first chunk")
