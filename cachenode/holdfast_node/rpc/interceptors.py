@@ -2,6 +2,8 @@
 
 Handlers raise HoldfastError for expected failures. Any other exception is a defect. It is logged with its
 stack and answered with INTERNAL and an unknown outcome, because the handler may have done part of its work.
+
+The requests of all services are parsed here: gRPC would answer damaged bytes with UNKNOWN and log a stack.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from functools import partial
 from typing import Any
 
 import grpc
+from google.protobuf.message import DecodeError
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
@@ -43,6 +46,7 @@ _SURE = frozenset(
 )
 _KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 Handler = Callable[[Any, Any], Awaitable[Any]]
+Parser = Callable[[bytes], Any] | None
 
 
 def was_repeated(context: Any) -> bool:
@@ -85,8 +89,9 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
         elif name not in methods.DATA:
             serve = partial(self._authorized, name, serve)
         is_timed = kind == "unary_unary" and method.startswith(OURS)
-        serve = self._guarded(name, serve) if is_timed else partial(_ending_with_status, serve)
-        guarded = self._handlers[method] = handler._replace(**{kind: serve})
+        parse = handler.request_deserializer
+        serve = self._guarded(name, serve, parse) if is_timed else partial(_ending_with_status, serve, parse)
+        guarded = self._handlers[method] = handler._replace(request_deserializer=None, **{kind: serve})
         return guarded
 
     async def _for_users(self, method: str, serve: Handler, request: Any, context: Any) -> Any:
@@ -106,10 +111,11 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
         with methods.recorded(caller, method, request):
             return await serve(request, context)
 
-    def _guarded(self, method: str, inner: Handler) -> Handler:
-        async def guarded(request: Any, context: Any) -> Any:
+    def _guarded(self, method: str, inner: Handler, parse: Parser) -> Handler:
+        async def guarded(data: bytes, context: Any) -> Any:
             began = time.monotonic()
             try:
+                request = _parsed(parse, data)
                 return await inner(request, context)
             except HoldfastError as problem:
                 failure = problem
@@ -145,9 +151,19 @@ async def _writing(serve: Any, request: Any, context: Any) -> None:
             await context.write(response)
 
 
-async def _ending_with_status(serve: Handler, requests: Any, context: Any) -> Any:
+def _parsed(parse: Parser, data: bytes) -> Any:
+    """Raises INVALID."""
     try:
-        return await serve(requests, context)
+        return data if parse is None else parse(data)
+    except DecodeError as problem:
+        raise error(Reason.INVALID, f"the bytes are not a request of this method: {problem}") from None
+
+
+async def _ending_with_status(serve: Handler, parse: Parser, received: Any, context: Any) -> Any:
+    try:
+        if parse is None or isinstance(received, bytes):
+            return await serve(_parsed(parse, received), context)
+        return await serve((_parsed(parse, data) async for data in received), context)
     except HoldfastError as problem:
         code = errors.code_of(problem)
         await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))
