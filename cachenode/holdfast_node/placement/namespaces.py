@@ -66,13 +66,21 @@ def creation_problem(content: Content, namespace: Namespace, parts: Sequence[Par
         return _invalid("namespace.name", f"the namespace {namespace.name!r} already exists")
     if len(content.namespaces) >= NAMESPACES_MAX:
         return _invalid("namespace.name", f"there are {NAMESPACES_MAX} namespaces, which is the limit")
-    if len(content.shards) + len(parts) > SHARDS_MAX:
-        return _invalid(
-            "shards",
-                f"the cluster has {len(content.shards)} shards; {len(parts)} more would exceed the limit of"
-                f" {SHARDS_MAX}"
-        )  # fmt: skip
-    return tiling_problem(namespace, parts, b"", b"") or _replicas_problem(content, parts)
+    return (
+        shard_count_problem(content, len(parts))
+        or tiling_problem(namespace, parts, b"", b"")
+        or _replicas_problem(content, parts)
+    )
+
+
+def shard_count_problem(content: Content, more: int) -> Refusal | None:
+    """Why the cluster has no room for so many more shards."""
+    if len(content.shards) + more <= SHARDS_MAX:
+        return None
+    return _invalid(
+        "shards",
+        f"the cluster has {len(content.shards)} shards; {more} more would exceed the limit of {SHARDS_MAX}",
+    )
 
 
 def tiling_problem(namespace: Namespace, parts: Sequence[Part], start: bytes, end: bytes) -> Refusal | None:

@@ -20,7 +20,7 @@ from holdfast.units import even_cuts
 from holdfast_node.placement.cluster import Namespace, Node, Policy, Refusal, ids
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.namespaces import creation_problem
+from holdfast_node.placement.namespaces import creation_problem, shard_count_problem
 from holdfast_node.placement.plan import Part
 from holdfast_node.placement.policies.projection import SHARD_BYTES, ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import Loads
@@ -76,6 +76,9 @@ def new_namespace(
     cuts: Sequence[bytes] = (),
 ) -> CreateNamespace | Refusal:
     """The command that creates a namespace. Without `cuts`, a hashed one is divided evenly."""
+    # First, because the work below grows with the number.
+    if problem := shard_count_problem(content, max(shards, len(cuts) + 1)):
+        return problem
     if namespace.hashed and not cuts:
         cuts = even_cuts(max(1, shards))
     if shards > 1 and len(cuts) + 1 != shards:
