@@ -416,8 +416,10 @@ class Builder:
         # restored state would take twice the memory.
         present, latest = self.space.buckets.get, self._latest.get
         history = self.space.history
+        if part.line > len(history.closed):
+            raise ValueError("events belong to a line that does not exist")
         position = part.line or len(history.closed) + 1
-        if not self._line <= position <= len(history.closed) + 1:
+        if position < self._line:
             raise ValueError("lines of events are not in order")
         self._line = position
         closed = history.closed[part.line - 1] if part.line else None
