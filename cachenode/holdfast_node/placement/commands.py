@@ -38,6 +38,8 @@ from holdfast_node.v1 import placement_pb2 as pb
 
 VERSION = 1
 _HEAD_BYTES = 2
+# Half of what a snapshot can store. No configuration gives such ids, so the entry is damaged.
+_NODE_ID_END, _GROUP_ID_END = 1 << 31, 1 << 63
 
 
 class Bootstrap(NamedTuple):
@@ -228,6 +230,8 @@ def _bootstrap(c: Bootstrap) -> pb.PlacementBootstrap:
 
 def _read_bootstrap(data: bytes) -> Bootstrap:
     m = pb.PlacementBootstrap.FromString(data)
+    if any(n.id >= _NODE_ID_END for n in m.nodes) or any(s.group >= _GROUP_ID_END for s in m.shards):
+        raise ValueError("an id leaves no room for later ones")
     return Bootstrap(
         tuple(map(read_node, m.nodes)),
         tuple(map(read_namespace, m.namespaces)),
