@@ -1,0 +1,29 @@
+"""Envelopes between nodes: WireError, or messages that survive encoding and decoding."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from functools import partial
+
+from holdfast_raft.transport.codec import decode, encode
+from holdfast_raft.transport.handshake_codec import WireError, goodbye_in
+from holdfast_raft.v1 import peer_pb2 as pb
+
+from tests.fuzz.protobufs import filled
+
+SEEDS = [
+    pb.Envelope(messages=[filled(pb.Message(group=1, term=2), kind.name)]).SerializeToString()
+    for kind in pb.Message.DESCRIPTOR.oneofs_by_name["kind"].fields
+]
+
+
+def check(data: bytes) -> bool:
+    try:
+        messages = [] if goodbye_in(data) else decode(data)
+    except WireError:
+        return False
+    assert decode(b"".join(map(encode, messages))) == messages
+    return True
+
+
+running = partial(nullcontext, check)
