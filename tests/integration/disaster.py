@@ -73,9 +73,7 @@ class Traffic:
                     count += 1
                 await asyncio.sleep(0.004)
         ms = [1000 * each for each in statistics.quantiles(latencies, n=100)]
-        print(
-            f"{what}: {count / PER_SECOND:.1f} s, p50 {ms[49]:.1f} ms, p99 {ms[98]:.0f} ms"
-        )
+        print(f"{what}: {count / PER_SECOND:.1f} s, p50 {ms[49]:.1f} ms, p99 {ms[98]:.0f} ms")
         return task.result()
 
     async def _call(self, number, is_put, due, latencies):
@@ -184,6 +182,6 @@ async def main(old, home, keys):
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary, secured(Path(temporary, "old")) as first:
         total = int(sys.argv[1]) if sys.argv[1:] else 1_000_000
-        cuts = " ".join(f"--split-at {key_of(total * n // 4).decode()}" for n in (1, 2, 3))
+        cuts = " ".join(f"--cut {key_of(total * n // 4).decode()}" for n in (1, 2, 3))
         first.run(f"namespace create fleet --noevict --budget 512MiB {cuts}")
         asyncio.run(main(first, Path(temporary), total))

@@ -10,6 +10,7 @@ import holdfast
 import pytest
 from holdfast import MarkKind
 from holdfast.cli.backup import store
+from holdfast.cli.backup.client import BackupClient
 from holdfast.cli.commands import CommandError
 
 from tests.integration.command_line import Holdfast
@@ -52,7 +53,9 @@ def test_a_lost_cluster_returns_on_more_nodes(tmp_path):
                 all_connected(new)
                 with pytest.raises((TimeoutError, ConnectionError)):
                     client.get("k0001", timeout_s=2)
+                new.run("user create early --role admin")
                 assert new.run(f"backup restore {tmp_path}/backups")["rights_enabled"]
+                assert [user["name"] for user in new.run("user list")] == ["admin", "app"]
 
                 assert content(client) == KEYS | {b"brief": b"v"}
                 assert 0 < client.get("brief").ttl_ms < 1_000_000
@@ -124,6 +127,22 @@ def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):
     assert KEYS.items() ^ content_of(cluster, "moved").items() == {(b"k2000", b"v2000")}
 
 
+def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch):
+    """A node that was paused may forward them after the command has repeated them elsewhere."""
+    send, sent = BackupClient.repeatable, []
+
+    async def repeating(client, method, request):
+        sent.append((method, request))
+        for earlier in sent:
+            await send(client, *earlier)
+        return await send(client, method, request)
+
+    monkeypatch.setattr(BackupClient, "repeatable", repeating)
+    command(cluster, f"backup restore {cluster.backup} -n default --as twice")
+
+    assert content_of(cluster, "twice") == KEYS
+
+
 @pytest.mark.parametrize("end", ["repeat", "abort"])
 def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
     """Other namespaces serve."""
@@ -140,6 +159,7 @@ def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
     with pytest.raises((TimeoutError, ConnectionError)):
         content_of(cluster, end, timeout_s=1)
     assert content_of(cluster, "default") == KEYS
+    assert "being restored" in command(cluster, f"namespace set {end} --budget 1MiB", 3)["error"]
 
     command(cluster, line if end == "repeat" else "backup restore --abort")
     assert content_of(cluster, end) == (KEYS if end == "repeat" else {})

@@ -3,6 +3,7 @@
     enabled          present while rights are on
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
+    restored         the id of the last restore that has ended, and how
 
 The placement group replicates the table, and every node has a copy. A table is immutable, and a row is
 decoded only when it is needed. changes.py decides which changes are allowed.
@@ -18,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
 
-ENABLED, RESTORE = "enabled", "restore"
+ENABLED, RESTORE, RESTORED = "enabled", "restore", "restored"
 USER, ROLE, TOKEN, NAMESPACE = "user/", "role/", "token/", "namespace/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
 ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR

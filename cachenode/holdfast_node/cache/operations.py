@@ -44,6 +44,7 @@ from holdfast_node.cache.op import (
 )
 from holdfast_node.cache.op import PUT as PUT_OP
 from holdfast_node.cache.results import OpResult, Page, TxnOutcome, found_value, success
+from holdfast_node.feature_levels import ACCESS_LEVEL
 
 _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
 _unpack = HEADER.unpack_from
@@ -210,6 +211,8 @@ def _selected_keys(space: Keyspace, op: Op) -> tuple[list[tuple[bytes, bytes]], 
     selected: list[tuple[bytes, bytes]] = []
     for visited, item in enumerate(space.buckets.items(span.start, span.end)):
         if len(selected) == limits.DELETE_KEYS_MAX or visited == limits.DELETE_VISITS_MAX:
+            if among is not None and space.level >= ACCESS_LEVEL:
+                return selected, _next_among(item[0], among, span.end)
             return selected, item[0]
         if among is None or is_among(item[0], among):
             selected.append(item)

@@ -124,6 +124,7 @@ class Restore(_message.Message):
     NAMESPACES_FIELD_NUMBER: _builtins.int
     STAGED_FIELD_NUMBER: _builtins.int
     WHOLE_CLUSTER_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """0: none has begun."""
     whole_cluster: _builtins.bool
@@ -134,6 +135,10 @@ class Restore(_message.Message):
     def staged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Those that hold restored keys, or may."""
 
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those that this restore has replaced. A late copy of StageNamespace does not replace them again."""
+
     def __init__(
         self,
         *,
@@ -141,10 +146,11 @@ class Restore(_message.Message):
         namespaces: _abc.Iterable[_builtins.str] | None = ...,
         staged: _abc.Iterable[_builtins.str] | None = ...,
         whole_cluster: _builtins.bool = ...,
+        replaced: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "namespaces", b"namespaces", "staged", b"staged", "whole_cluster", b"whole_cluster"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "namespaces", b"namespaces", "replaced", b"replaced", "staged", b"staged", "whole_cluster", b"whole_cluster"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -427,12 +433,17 @@ class EndRestoreRequest(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     CATALOG_FIELD_NUMBER: _builtins.int
     ABORT_FIELD_NUMBER: _builtins.int
+    EMPTIED_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     abort: _builtins.bool
-    """The staged namespaces were emptied again. A cluster that was started with --restore keeps waiting."""
+    """Ends it without a result. A cluster that was started with --restore keeps waiting."""
     @_builtins.property
     def catalog(self) -> Global___Catalog:
         """Its planning and access replace the cluster's. Only used with Restore.whole_cluster."""
+
+    @_builtins.property
+    def emptied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `abort`: the namespaces that were emptied again. It must name all that are staged."""
 
     def __init__(
         self,
@@ -440,10 +451,11 @@ class EndRestoreRequest(_message.Message):
         id: _builtins.int = ...,
         catalog: Global___Catalog | None = ...,
         abort: _builtins.bool = ...,
+        emptied: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "catalog", b"catalog", "id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "catalog", b"catalog", "emptied", b"emptied", "id", b"id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

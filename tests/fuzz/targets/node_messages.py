@@ -15,6 +15,8 @@ _NODES = (m.NodeMetadata(1, "a:1", "a:2", "z", 3),)
 SEEDS = [
     filled(pb.NodeMessage(), "report").SerializeToString(),
     m.encode(m.ClusterMetadata(MAP, _NODES, (1,), (m.NamespaceMetadata("default", 9, 1, True),), 1, 1, 7)),
+    m.encode(m.AccessPoll(3, 2)),
+    m.encode(m.AccessUpdate(2, 3, {"user/a": b"row"})),
     *(
         pb.NodeMessage(order=filled(pb.Order(plan=1), act.name)).SerializeToString()
         for act in pb.Order.DESCRIPTOR.oneofs_by_name["act"].fields

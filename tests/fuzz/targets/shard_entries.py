@@ -20,6 +20,8 @@ _SEAL = c.encode_seal(STAMP, Seal(5, False, (Target(8, b"", b"", (1, 2)),)))
 _LOGS = [
     [batch(*_OPERATIONS, session=SESSION), _SEAL],
     [c.encode_level(STAMP, 1), batch(*_OPERATIONS, units=HASHED)],
+    [c.encode_level(STAMP, 2), c.encode_batch(STAMP, [c.Run(SESSION, 0, _OPERATIONS, "ann")])],
+    [c.encode_level(STAMP, 2), c.encode_restored(STAMP, c.RestoredKeys([b"a/1"], [b"\1" * 20], 5, 9)), _PUTS],
     [_PUTS, c.encode_touch(STAMP, [b"a/1"]), c.encode_expire(2 * STAMP)],
     [_PUTS, c.encode_policy(STAMP, Policy(4096, Eviction.CLOCK, 10, 300)), c.encode_evict(STAMP)],
     [_SEAL, _PUTS, c.encode_unseal(STAMP, 5), c.encode_abort(STAMP, 6)],

@@ -3,6 +3,7 @@
 A restore is a row of the access table, so every node obeys it, also after a restart. Invariants:
 - A namespace is replaced only after all nodes have stored that it is closed.
 - It is marked as staged before it is replaced, and opens only with EndRestore.
+- A second copy of a request changes nothing, however late it comes within its restore.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from holdfast.v1 import backup_pb2 as pb
 
 from holdfast_node.access import table as t
 from holdfast_node.access.changes import Change
-from holdfast_node.access.table import ENABLED, RESTORE, AccessTable, Rows
+from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Refusal, ids
 from holdfast_node.placement.commands import SetPlanning
@@ -32,6 +33,7 @@ from holdfast_node.rpc.service_context import ServiceContext
 
 ALL_NODES_S = 3.0
 ENTRY_BYTES = 256 << 10
+_SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE)
 
 
 def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
@@ -70,7 +72,7 @@ class CatalogCalls:
                 for name, space in sorted(state.namespaces.items())
             ],
             planning=convert.planning_message(state.planning),
-            access={key: row for key, row in state.access.rows.items() if key not in (ENABLED, RESTORE)},
+            access={key: row for key, row in state.access.rows.items() if key.startswith(_SAVED)},
             access_enabled=state.access.enabled,
         )
         return pb.GetCatalogResponse(
@@ -94,11 +96,15 @@ class CatalogCalls:
         ):
             raise invalid("namespaces", "must be 1..64 of [a-z0-9._-] each, and `id` is required")
         async with self._writer.lock:
+            if leading.state.access.rows.get(RESTORED, b"").startswith(b"%d " % request.id):
+                raise error(Reason.CONDITION_FAILED, "this restore has ended", field="id")
             restore = leading.state.access.get(RESTORE) or pb.Restore()
             if left := sorted(set(restore.staged) - names):
                 message = f"a restore of {', '.join(left)} is unfinished: repeat it, or end it with --abort"
                 raise error(Reason.CONDITION_FAILED, message)
             self._writer.check_nodes(need_tls=request.access_enabled)
+            if restore.id != request.id:
+                del restore.replaced[:]
             restore.id, restore.namespaces[:] = request.id, sorted(names)
             await self._store_everywhere(leading, restore)
         return pb.BeginRestoreResponse(restore=restore)
@@ -109,6 +115,8 @@ class CatalogCalls:
             restore = own_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:
                 raise invalid("namespace", "was not named in BeginRestore")
+            if namespace.name in restore.replaced:
+                return pb.StageNamespaceResponse(epoch=leading.state.epoch)
             rest = namespaces.without(leading.state, namespace.name)
             if isinstance(rest, Refusal):
                 raise convert.refusal(rest)
@@ -120,11 +128,18 @@ class CatalogCalls:
             restore.staged[:] = sorted({*restore.staged, namespace.name})
             await self._store_everywhere(leading, restore)
             answer = await self._writer.leader.propose(leading, command._replace(replace=True), dry_run=False)
+            restore.replaced.append(namespace.name)
+            await self._writer.commit(leading, {RESTORE: restore.SerializeToString()})
         return pb.StageNamespaceResponse(epoch=answer.epoch)
 
     async def _end(self, leading: Leading, request: pb.EndRestoreRequest) -> pb.EndRestoreResponse:
+        ended = b"%d %s" % (request.id, b"aborted" if request.abort else b"finished")
         async with self._writer.lock:
+            if leading.state.access.rows.get(RESTORED) == ended:
+                return pb.EndRestoreResponse()
             restore = own_restore(leading.state.access, request.id)
+            if request.abort and set(restore.staged).difference(request.emptied):
+                raise error(Reason.CONDITION_FAILED, "the restore has begun to load keys: abort it again")
             if restore.staged:
                 await self._old_shards_removed(leading, restore)
             last: Rows = {RESTORE: b""}
@@ -133,7 +148,7 @@ class CatalogCalls:
             elif restore.whole_cluster:
                 await self._restore_settings(leading, request.catalog)
                 last = {**last, ENABLED: b"1"} if request.catalog.access_enabled else last
-            version = await self._writer.commit(leading, last)
+            version = await self._writer.commit(leading, {**last, RESTORED: ended})
         await self._writer.sync.spread(version, SPREAD_S)
         return pb.EndRestoreResponse()
 
@@ -163,14 +178,16 @@ class CatalogCalls:
 
     async def _restore_settings(self, leading: Leading, catalog: pb.Catalog) -> None:
         """Commits planning and users. They take effect for clients when the cluster opens."""
-        kinds = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE)
         change = Change(leading.state.access, (), leading.now_ms)
-        change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
+        change.rows = {key: row for key, row in catalog.access.items() if key.startswith(_SAVED)}
         try:
-            for kind in kinds:
+            for kind in _SAVED:
                 list(AccessTable(1, change.rows).each(kind))
         except WireError:
             raise invalid("catalog.access", "is damaged") from None
+        if catalog.access_enabled:  # until now, anybody could make a user
+            others = leading.state.access.rows.keys() - change.rows.keys()
+            change.rows |= {key: b"" for key in sorted(others) if key.startswith(_SAVED)}
         change.check(by_token=False)
         if catalog.access_enabled:
             self._writer.check_nodes(need_tls=True)

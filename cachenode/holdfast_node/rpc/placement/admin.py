@@ -13,6 +13,7 @@ from holdfast._shard_messages import map_message, replica_message
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
+from holdfast_node.access.table import RESTORE
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
@@ -233,6 +234,7 @@ class PlacementAdmin:
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
         namespace = placement_convert.namespace_asked(request.namespace)
+        _check_not_restoring(leading, namespace.name)
         command = new_namespace(
             leading.state,
             leading.loads,
@@ -249,6 +251,7 @@ class PlacementAdmin:
         return pb.CreateNamespaceResponse(namespace=message, explanation=answer.explanation)
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
+        _check_not_restoring(leading, request.name)
         command = commands.SetNamespace(
             request.name,
             request.budget_bytes if request.HasField("budget_bytes") else None,
@@ -267,6 +270,7 @@ class PlacementAdmin:
             raise convert.invalid(
                 "confirm", "must repeat the name of the namespace: all of its keys are deleted"
             )
+        _check_not_restoring(leading, request.name)
         shards = leading.state.row(request.name)  # before they are deleted
         answer = await self._leader.propose(leading, commands.DeleteNamespace(request.name), request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
@@ -314,3 +318,11 @@ def node_message(leading: Leading, number: int) -> pb.Node:
         heard_ms_ago=max(load.heard_ms_ago, 1) if number in leading.controller.last_reports else 0,
         uncounted_shards=sum(group not in loads for group in held),
     )
+
+
+def _check_not_restoring(leading: Leading, name: str) -> None:
+    """A change could drop keys that the restore has loaded."""
+    restore = leading.state.access.get(RESTORE)
+    if restore is not None and name in restore.namespaces:
+        message = f"namespace {name} is being restored: wait, or run `holdfast backup restore --abort`"
+        raise error(Reason.CONDITION_FAILED, message)

@@ -104,8 +104,8 @@ class PlacementService:
     async def watch_map(
         self, request: pb.WatchMapRequest, context: Any
     ) -> AsyncIterator[pb.WatchMapResponse]:
-        """Sends the map now, and again whenever its epoch changes."""
-        sent_epoch = -1
+        """Sends the map now, and again whenever its epoch changes, or what the caller may see of it."""
+        sent = None
         news = asyncio.Event()
         caller = self._served.caller(context)
         self._core.metadata_listeners.add(news.set)
@@ -113,9 +113,9 @@ class PlacementService:
         try:
             while not self._served.closing:
                 news.clear()
-                caller.grants("Placement/WatchMap")
-                if self._core.routing.map.epoch != sent_epoch:
-                    sent_epoch = self._core.routing.map.epoch
+                known, grants = self._core.routing.map, caller.grants("Placement/WatchMap")
+                if (view := (known.epoch, set(filter(grants.sees, known.namespaces())))) != sent:
+                    sent = view
                     shards = map_message(caller.visible(self._served.routing.live_map()), request.namespace)
                     yield pb.WatchMapResponse(cluster_id=self._served.cluster_id, map=shards)
                 await news.wait()

@@ -267,7 +267,7 @@ class Unary:
             token=call.asked.token,
             answered_below=self._answered_below(call),
             timeout_ms=max(1, int(1000 * (call.deadline - now))),
-            forwarded_for=call.caller.vouched() if served.gate.is_active else "",
+            forwarded_for=call.caller.vouched(),  # the next node may already have rights on
         )
         answers, result = await self._peers.ask(
             address, call.session, request, deadline=call.deadline, is_write=call.is_write

@@ -76,12 +76,15 @@ async def abort(options: Options) -> list[str]:
         known = await client.patiently(lambda _: client.catalog())
         if not known.restore.id:
             raise _refused("no restore is unfinished")
+        if not known.restore.staged:  # possible while a node is down
+            await client.repeatable("EndRestore", pb.EndRestoreRequest(id=known.restore.id, abort=True))
+            return list(known.restore.namespaces)
         steps = _Steps(client, known)
         staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
         for namespace in (await client.catalog()).catalog.namespaces:
             if namespace.name in staged:
                 await steps.stage(namespace, [])
-        await steps.end(abort=True)
+        await steps.end(abort=True, emptied=staged)
     return list(known.restore.namespaces)
 
 
@@ -124,7 +127,7 @@ class _Steps:
                 raise _not_empty(name)
 
     async def run(self, folder: Folder, manifest: Manifest, names: Mapping[str, str]) -> None:
-        has_begun = False
+        has_begun, advice = False, UNFINISHED
         try:
             begun = await self.begin(names.values(), access_enabled=manifest.catalog.access_enabled)
             has_begun = True
@@ -139,11 +142,14 @@ class _Steps:
                 for namespace in manifest.catalog.namespaces:
                     if namespace.name in names:
                         await self._fill(folder, manifest, namespace, names[namespace.name], display)
+            advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
             await self.end(catalog=manifest.catalog)
         except (HoldfastError, CommandError) as problem:
-            if not has_begun and isinstance(problem, HoldfastError) and problem.reason in _BEFORE_ANY_CHANGE:
+            is_refusal = isinstance(problem, HoldfastError) and problem.reason in _BEFORE_ANY_CHANGE
+            # An earlier attempt to begin may have taken effect.
+            if is_refusal and not has_begun and (await self._client.catalog()).restore.id != self._id:
                 raise
-            raise CommandError(f"{problem.message}; {UNFINISHED}", EXIT_UNKNOWN) from None
+            raise CommandError(f"{problem.message}; {advice}", EXIT_UNKNOWN) from None
 
     async def begin(self, names: Collection[str], *, access_enabled: bool) -> pb.Restore:
         request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)

@@ -41,6 +41,8 @@ FINAL = [
     Reason.WRONG_TYPE,
     Reason.TOO_MANY_KEYS,
     Reason.COMPACTED,
+    Reason.UNAUTHENTICATED,
+    Reason.PERMISSION_DENIED,
 ]
 
 

@@ -262,3 +262,13 @@ def test_the_next_page_names_no_key_outside_of_the_prefix() -> None:
     )
 
     assert not any(b"secret" in scan(state, b"mine", limit=limit).page.next for limit in range(1, 40))
+
+
+@pytest.mark.parametrize(("level", "names_it"), [(1, True), (2, False)])
+def test_the_next_page_of_a_delete_names_no_other_key(level: int, names_it: bool) -> None:
+    """From the level of rights on. Results are replicated state, so below it they stay as in 0.1.0."""
+    state = filled(*(b"secret%d" % i for i in range(limits.DELETE_VISITS_MAX + 9)))
+    state.apply(commands.encode_level(STAMP, level))
+    (result,) = apply(state, delete(b"mine"), units=UNITS)
+
+    assert (result.more, b"secret" in result.next) == (True, names_it)

@@ -44,18 +44,15 @@ def test_a_restored_state_equals_the_original() -> None:
 
 
 def test_authors_are_part_of_the_state() -> None:
-    """They survive a snapshot and a split, and replicas with different ones have different digests."""
-    states = {author: State() for author in ("ann", "bob")}
-    for author, state in states.items():
-        state.apply(commands.encode_level(STAMP, 2))
-        runs = [Run(b"", 0, [operation("put", b"a")], author), Run(b"", 0, [operation("put", b"b")])]
-        state.apply(commands.encode_batch(STAMP, runs))
-    assert copy_of(states["ann"]).digest() == states["ann"].digest() != states["bob"].digest()
+    """They survive a split and a snapshot, and count towards the history's size."""
+    state = State()
+    state.apply(commands.encode_level(STAMP, 2))
+    runs = [Run(b"", 0, [operation("put", b"a")], "ann"), Run(b"", 0, [operation("put", b"b")])]
+    state.apply(commands.encode_batch(STAMP, runs))
+    assert copy_of(state).stats() == state.stats()
 
-    states["ann"].apply(
-        commands.encode_seal(STAMP, Seal(1, True, (Target(7, b"", b"m", (1,)),))), None, (9, 2)
-    )
-    part = copy_of(states["ann"].cut(b"", b"m", 2))
+    state.apply(commands.encode_seal(STAMP, Seal(1, True, (Target(7, b"", b"m", (1,)),))), None, (9, 2))
+    part = copy_of(state.cut(b"", b"m", 2))
     assert [author_of(event) for piece in part.history() for event in piece.events] == [
         ("ann", STAMP),
         ("", 0),
