@@ -216,26 +216,26 @@ class GroupBook:
         count = bisect_left(self._acked_at, when)
         return self._acked_index[count - 1] if count else 0
 
-    def value_at(self, key: bytes, index: int) -> tuple[int, bytes | None, int]:
+    def value_at(self, key: bytes, index: int, now_ms: int) -> tuple[int, bytes | None, int]:
         """(revision, value, remaining ms) of a key after everything up to `index` is applied."""
         indexes, versions = self._versions.get(key, ([], []))
         count = bisect_right(indexes, index)
         revision, value, deadline = versions[count - 1] if count else ABSENT
         stamped = bisect_right(self._stamps[0], index)
-        left = max(deadline - self._stamps[1][stamped - 1], 1) if deadline else 0
+        left = max(deadline - max(self._stamps[1][stamped - 1], now_ms), 1) if deadline else 0
         return revision, value, left
 
-    def check_read(self, where: str, op: Op, result: OpResult, index: int) -> None:
-        """Checks the result of a Get or a Scan of the state at `index`. Raises Violation."""
+    def check_read(self, where: str, op: Op, result: OpResult, index: int, now_ms: int) -> None:
+        """Checks a Get or a Scan of the state at `index`. now_ms: the replica's clock. Raises Violation."""
         if op.kind == GET:
             got: object = (result.revision, result.value, result.ttl_ms)
-            expected: object = self.value_at(op.key, index)
+            expected: object = self.value_at(op.key, index, now_ms)
         else:
             assert op.range is not None
             items = result.page.items if result.page is not None else ()
             got = [(item.key, (item.revision, item.value, item.ttl_ms)) for item in items]
             keys = sorted(key for key in self._versions if key in op.range)
-            found = [(key, self.value_at(key, index)) for key in keys]
+            found = [(key, self.value_at(key, index, now_ms)) for key in keys]
             expected = [(key, version) for key, version in found if version[1] is not None]
         if result.error or got != expected:
             why = f"was read at index {index} as {got} {result.message}, but the log has {expected}"

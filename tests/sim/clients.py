@@ -463,7 +463,7 @@ class Client:
                 frame_at.read = index
                 frame_at.check(oracle, where)
             for op, result in zip(ops, answer.results, strict=True):
-                oracle.check_read(where, group, op, result, index)
+                oracle.check_read(where, group, op, result, index, shard.time_ms())
 
             def remember() -> None:
                 if self._life == life:

@@ -264,9 +264,9 @@ class Oracle:
                 )
             )
 
-    def check_read(self, where: str, group: int, op: Op, result: OpResult, index: int) -> None:
+    def check_read(self, where: str, group: int, op: Op, result: OpResult, index: int, now_ms: int) -> None:
         try:
-            self.books[group].check_read(where, op, result, index)
+            self.books[group].check_read(where, op, result, index, now_ms)
         except Violation as problem:
             self.fail(problem)
 

@@ -326,7 +326,7 @@ class Roamer(Client):
                 if not isinstance(result, HoldfastError):
                     least_of = point if linearizable else NOWHERE
                     self._check(where, op, (group, index), least_of, session, bounds)
-                    self._oracle.check_read(where, group, op, result, index)
+                    self._oracle.check_read(where, group, op, result, index, shard.time_ms())
             if linearizable:
                 self._oracle.books[group].acknowledged(index, self._world.now)
 
