@@ -159,6 +159,8 @@ def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
     with pytest.raises((TimeoutError, ConnectionError)):
         content_of(cluster, end, timeout_s=1)
     assert content_of(cluster, "default") == KEYS
+    assert f"aborted: {end}" in Holdfast(cluster.endpoints)("cluster", "status").err
+    assert end not in command(cluster, f"backup create {cluster.home}/{end}")["namespaces"]
     assert "being restored" in command(cluster, f"namespace set {end} --budget 1MiB", 3)["error"]
 
     command(cluster, line if end == "repeat" else "backup restore --abort")

@@ -247,16 +247,6 @@ def test_load_writes_the_rows_of_a_pipe_as_they_come(holdfast: Holdfast) -> None
     assert "1 row loaded. Loading the file again is safe" in done.err
 
 
-def test_load_reports_what_the_cluster_evicted(holdfast: Holdfast) -> None:
-    """The keys that are left and the evicted ones are all that were loaded."""
-    holdfast("namespace", "create", "small", "--budget", "1MiB")
-    rows = "".join(f"{number},{'x' * 1000}\n" for number in range(2000))
-    counts = holdfast.json("load", "-n", "small", "-", stdin=rows)
-    left = int(holdfast("scan", "-n", "small", "--count").out)
-    assert (counts["loaded"], counts["evicted"]) == (2000, 2000 - left)
-    assert left < 2000
-
-
 def test_node_list_and_shard_list_as_json_are_correct(holdfast: Holdfast, cluster: ProcessCluster) -> None:
     """They have the documented fields and the real values."""
     nodes = holdfast.json("node", "list")
@@ -287,6 +277,16 @@ def test_transfer_leader_returns_when_the_new_leader_leads(
     assert (done.status, done.json()) == (OK, {"shard": group, "leader": target}), done
     assert cluster.leader(group).number == target
     assert holdfast("put", "after/transfer", "1").status == OK
+
+
+def test_load_reports_what_the_cluster_evicted(holdfast: Holdfast) -> None:
+    """The keys that are left and the evicted ones are all that were loaded."""
+    holdfast("namespace", "create", "small", "--budget", "1MiB")
+    rows = "".join(f"{number},{'x' * 1000}\n" for number in range(2000))
+    counts = holdfast.json("load", "-n", "small", "-", stdin=rows)
+    left = int(holdfast("scan", "-n", "small", "--count").out)
+    assert (counts["loaded"], counts["evicted"]) == (2000, 2000 - left)
+    assert left < 2000
 
 
 # Whatever could be taken for markup: separators, quotes, line ends, blanks, names of columns, broken text.

@@ -153,11 +153,13 @@ class Gate:
     def awaits_restore(self) -> bool:
         return self.restore is not None and bool(self.restore.whole_cluster)
 
-    def closed(self, namespace: str) -> HoldfastError | None:
+    def closed(self, namespace: str, *, for_backup: bool = False) -> HoldfastError | None:
         """Why this node serves the namespace to nobody at present."""
         if self.awaits_restore:
             return error(Reason.STOPPED, "the cluster serves when `holdfast backup restore` has finished")
-        if self.restore is not None and namespace in self.restore.namespaces:
+        if self.restore is not None and namespace in (
+            self.restore.staged if for_backup else self.restore.namespaces
+        ):
             return error(
                 Reason.STOPPED, f"namespace {namespace} serves when `holdfast backup restore` has finished"
             )
@@ -178,10 +180,11 @@ class Gate:
 
     def warnings(self) -> list[str]:
         """What an operator should do something about."""
+        closed = "the cluster" if self.awaits_restore else self.restore and ", ".join(self.restore.namespaces)
         found = (
             self.is_stale
             and f"the placement leader is not heard: rights stay at version {self.table.version}",
-            self.restore is not None and "a restore is awaited or unfinished: see `holdfast backup restore`",
+            closed and f"closed until `holdfast backup restore` has finished or is aborted: {closed}",
             self.audit is not None and self.audit.problem,
         )
         return [text for text in found if text]

@@ -174,7 +174,9 @@ def delete(content: Content, c: DeleteNamespace) -> Result:
         del content.shards[row.group]
     del content.namespaces[c.name]
     return Answer(
-        content.step_epoch(), f"namespace {c.name} and its {len(rows)} shards are deleted", namespace=found
+        content.step_epoch(),
+        f"namespace {c.name} and its {len(rows)} shard{'s' * (len(rows) != 1)} are deleted",
+        namespace=found,
     )
 
 

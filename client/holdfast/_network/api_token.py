@@ -23,7 +23,9 @@ class ApiToken:
         """Source '': no token. Raises InvalidError."""
         self._file = Path(source).expanduser().absolute() if isinstance(source, os.PathLike) else None
         if isinstance(source, str):
-            self._metadata = _metadata(source, "it (for a file, pass a pathlib.Path)") if source else ()
+            self._metadata = (
+                _metadata(source, "the token", "; pass a file as a pathlib.Path") if source else ()
+            )
         elif self._file is not None:
             self._metadata = _read(self._file)
         else:
@@ -51,9 +53,11 @@ def _read(file: Path) -> Metadata:
     return _metadata(data.decode(encoding, errors="replace"), str(file))
 
 
-def _metadata(text: str, source: str) -> Metadata:
+def _metadata(text: str, source: str, hint: str = "") -> Metadata:
     token = text.strip().removeprefix("Bearer ")
     if not _TOKEN.fullmatch(token):
-        message = f"api_token: {source} is not one word holdfast_..., as `holdfast token create` prints it"
-        raise error(Reason.INVALID, message, field="api_token")
+        problem = (
+            "is not one word holdfast_..., as `holdfast token create` prints it" if token else "is empty"
+        )
+        raise error(Reason.INVALID, f"api_token: {source} {problem}{hint}", field="api_token")
     return (("authorization", f"Bearer {token}"),)

@@ -120,8 +120,8 @@ class CatalogCalls:
             rest = namespaces.without(leading.state, namespace.name)
             if isinstance(rest, Refusal):
                 raise convert.refusal(rest)
-            if not all(leading.loads.node(node).is_up for node in rest.members()):
-                raise error(Reason.BUSY, "a node has not reported to the placement leader: are all up?")
+            if down := [node for node in rest.members() if not leading.loads.node(node).is_up]:
+                raise error(Reason.BUSY, f"nodes {ids(down)} do not report: start them, or remove them")
             command = new_namespace(rest, leading.loads, leading.now_ms, namespace, 1, tuple(request.cuts))
             if isinstance(command, Refusal):
                 raise convert.refusal(command)

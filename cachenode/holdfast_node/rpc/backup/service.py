@@ -66,7 +66,7 @@ class BackupService:
             raise error(Reason.BUSY, f"this node is sending {READERS_MAX} shards", retry_after_ms=1000)
         async with self._readers:
             await caught_up(shard)
-            if closed := self._served.gate.closed(shard.entry.namespace):
+            if closed := self._served.gate.closed(shard.entry.namespace, for_backup=True):
                 raise closed
             try:
                 await self._send_image(shard, request, context)

@@ -132,7 +132,9 @@ class PlacementService:
                 seen = _node_message(views[number])
                 node.MergeFrom(seen)
         nodes = {**{number: _node_message(view) for number, view in views.items()}, **kept}
-        return pb.ListNodesResponse(nodes=[nodes[number] for number in sorted(nodes)])
+        return pb.ListNodesResponse(
+            nodes=[nodes[number] for number in sorted(nodes)], warnings=self._served.gate.warnings()
+        )
 
     async def list_replicas(self, request: pb.ListReplicasRequest, _: Any) -> pb.ListReplicasResponse:
         """The replicas on this node. Only digests take time; see digests.py."""

@@ -81,14 +81,16 @@ class _Imaging:
         return True
 
     def _adopt(self, known: pb.GetCatalogResponse) -> None:
-        if known.HasField("restore"):
-            raise error(Reason.CONDITION_FAILED, "a restore is awaited or unfinished: finish it first")
+        staged = known.restore.staged  # they have no keys of their own yet, and are left out
+        if known.restore.whole_cluster or set(self._only).intersection(staged):
+            message = "a restore of these keys is awaited or unfinished: see `holdfast backup restore`"
+            raise error(Reason.CONDITION_FAILED, message)
         if (known.catalog.incarnation or 1) != (self._known.catalog.incarnation or 1):
             raise error(Reason.CONDITION_FAILED, "the cluster was created again during the backup")
         shards, spaces = wire.shard_map(known.map), known.catalog.namespaces
         for name in set(self._only).difference(shards.namespaces()):
             raise error(Reason.UNKNOWN_NAMESPACE, f"the cluster has no namespace {name!r}")
-        for space in [space for space in spaces if self._only and space.name not in self._only]:
+        for space in [s for s in spaces if s.name in staged or (self._only and s.name not in self._only)]:
             spaces.remove(space)
         new = set(known.first_groups).difference(self._known.first_groups)
         created_again = {shard.namespace for shard in shards.shards if shard.group in new}

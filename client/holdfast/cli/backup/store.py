@@ -33,6 +33,8 @@ BLOCK_BYTES: Final = 8 << 20  # of an object store
 ABANDONED_MS: Final = 86_400_000
 _TIME: Final = "%Y%m%dT%H%M%S.%f"
 _FOLDER: Final = re.compile(r"(.+)-([0-9]{8}T[0-9]{6}\.[0-9]{3})Z")
+# They have no folders, and `makedirs` would create a misspelt bucket.
+_WITH_BUCKETS: Final = re.compile(r"(s3a?|gc?s|az|abfss?)://")
 _OURS: Final = re.compile(r"shard-[0-9]+\.gz|manifest\.json(\.new)?")
 
 
@@ -81,7 +83,7 @@ class Folder:
         with _using(found.shown):
             if self._is_local:
                 Path(found._path).mkdir(mode=0o700, parents=True)
-            else:
+            elif not _WITH_BUCKETS.match(self._url):
                 self._fs.makedirs(found._path, exist_ok=True)
         return found
 

@@ -30,6 +30,8 @@ def ask_placement(
             if placement.insecure_nodes and not options.is_json:
                 nodes = ", ".join(map(str, placement.insecure_nodes))
                 note(f"warning: INSECURE. These nodes accept plaintext from other machines: {nodes}")
+            for warning in () if options.is_json else placement.warnings:
+                note(f"warning: {warning}")
             return answer
 
     return run(work(), writes=writes, next_step=next_step, continues=continues)

@@ -94,7 +94,8 @@ class PlacementClient(PlacementConnection):
     """Requests that most commands need. Use as an async context manager."""
 
     insecure_nodes: tuple[int, ...] = ()
-    """By the latest answer of `nodes`."""
+    warnings: tuple[str, ...] = ()
+    """Both by the latest answer of `nodes`."""
 
     async def map(self) -> MapFacts:
         """The shard map, the cluster id and the placement group."""
@@ -106,6 +107,7 @@ class PlacementClient(PlacementConnection):
         """All nodes, ordered by id."""
         answer = await self.query("ListNodes", placement_pb2.ListNodesRequest())
         self.insecure_nodes = tuple(node.id for node in answer.nodes if node.insecure)
+        self.warnings = tuple(answer.warnings)
         return sorted(map(node_facts, answer.nodes))
 
     async def replicas(

@@ -179,8 +179,8 @@ class Supervisor:
         tls = ssl.create_default_context(cafile=ca) if self._shape.secure else None
         answers = await asyncio.gather(*(readiness_problem(self._shape.http(node), tls) for node in nodes))
         self._not_ready = {node: why for node, why in zip(nodes, answers, strict=True) if why}
-        if self._not_ready:
-            return False
+        if self._not_ready or self._shape.secure:  # the map would need a token
+            return not self._not_ready
         try:
             async with PlacementClient(self._shape.address(1), PROBE_TIMEOUT_S) as placement:
                 shards = (await placement.map()).map
