@@ -94,7 +94,7 @@ def test_a_node_that_lost_its_disk_is_a_new_node(cluster: ProcessCluster) -> Non
     [
         (("--address", "127.0.0.1:1"), "http_address"),
         (("--http-address", "127.0.0.1:1"), "address: is required"),
-        (("--address", "10.0.0.1:7400", "--http-address", "127.0.0.1:1"), "loopback"),
+        (("--address", "10.0.0.1:7400", "--http-address", "127.0.0.1:1"), "TLS is off"),
     ],
 )
 def test_a_node_that_cannot_join_prints_the_reason(

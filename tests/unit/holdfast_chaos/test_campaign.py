@@ -31,11 +31,12 @@ LINE = {
 
 
 def test_seeds_cover_everything():
-    """Every workload, every nemesis, and both cluster sizes."""
+    """Every workload, both cluster sizes, and every nemesis that needs no hosts or second release."""
+    maintenance = {"rotate-certificate", "replace-ca", "move-node", "upgrade", "downgrade", "finalize"}
     every = [options_of(seed, RunOptions()) for seed in SEEDS]
 
     assert {options.workload for options in every} == set(GENERATORS)
-    assert {name for options in every for name in options.nemeses} == set(NEMESES)
+    assert {name for options in every for name in options.nemeses} == set(NEMESES) - maintenance
     assert {options.nodes for options in every} == {3, 5}
 
 
