@@ -183,5 +183,6 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary, secured(Path(temporary, "old")) as first:
         total = int(sys.argv[1]) if sys.argv[1:] else 1_000_000
         cuts = " ".join(f"--cut {key_of(total * n // 4).decode()}" for n in (1, 2, 3))
+        first.run("plan pause --all")  # the splits are to come during the backup
         first.run(f"namespace create fleet --noevict --budget 512MiB {cuts}")
         asyncio.run(main(first, Path(temporary), total))
