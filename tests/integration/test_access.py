@@ -43,10 +43,11 @@ def started(watch):
 def test_a_revocation_reaches_open_streams_and_watches(cluster, name, line, refusal):
     """At every read level."""
     token = cluster.user(name, "read -n default")
-    with cluster.connect(token) as client, client.watch(prefix="quiet/", or_snapshot=True) as watch:
+    with cluster.connect(token) as client, client.watch(prefix=f"revoked/{name}", or_snapshot=True) as watch:
         started(watch)
         cluster.run(line.format(token=token))
         cluster.settle()
+        cluster.run(f"put revoked/{name} secret")
         with pytest.raises(refusal):
             watch.next()
         for level in Level:
