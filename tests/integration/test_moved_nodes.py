@@ -110,7 +110,8 @@ def test_nodes_can_exchange_their_addresses(cluster: ProcessCluster, order: tupl
 
     def is_published() -> bool:
         known = DataDirectory.peek_metadata(cluster.home / "node-1" / "data")
-        return [n.address for n in node_messages.decode(known).nodes] == cluster.endpoints.split(",")
+        nodes = node_messages.decode(known).nodes if known else ()  # its first run may have stored none
+        return [(n.address, n.http) for n in nodes] == [(n.address, n.http) for n in cluster.nodes.values()]
 
     eventually(is_published, "the placement group has the new addresses")
 

@@ -104,7 +104,9 @@ def _came_back(content: Content, c: JoinNode, known: Node, there: Node | None) -
         if not content.level or there.expected:
             return address_taken(c.address, there.id)
         # They exchange addresses. If the other node is elsewhere, it reports that itself.
-        content.nodes[there.id] = there._replace(address=known.address, peer_port=known.peer_port)
+        content.nodes[there.id] = there._replace(
+            address=known.address, http=known.http, peer_port=known.peer_port
+        )
     node = known._replace(
         address=c.address, http=c.http or known.http, incarnation=c.incarnation, peer_port=c.peer_port
     )

@@ -88,13 +88,14 @@ def test_nodes_exchange_addresses_only_from_level_1():
     """Replicas of release 0.1.0 refuse the same entry."""
     state = cluster().state
     for address, incarnation in (("a:1", 44), ("b:1", 55)):
-        state.apply(placement.JoinNode(address, incarnation))
+        state.apply(placement.JoinNode(address, incarnation, http=f"{address}0"))
     assert refusal(state.apply(placement.JoinNode("b:1", 44))).field == "address"
 
     state.apply(placement.RaiseLevel(1, (1, 2, 3, 4, 5)))
-    state.apply(placement.JoinNode("b:1", 44))
+    state.apply(placement.JoinNode("b:1", 44, http="b:10"))
 
     assert [state.nodes[n].address for n in (4, 5)] == ["b:1", "a:1"]
+    assert [state.nodes[n].http for n in (4, 5)] == ["b:10", "a:10"]
 
 
 def test_shards_follow_the_level_of_the_cluster():
