@@ -308,15 +308,18 @@ def test_a_stalled_client_does_not_block_snapshots_of_others(
     """Its own watch ends with BUSY when others wait for memory."""
     monkeypatch.setattr(limits, "NODE_REPLAY_BYTES_MAX", limits.SLICE_BYTES)
     monkeypatch.setattr(watch_service, "STALLED_S", 0.01)
+    config = config_of(tmp_path)
 
     async def main() -> pb.WatchResponse:
-        async with one_node(config_of(tmp_path)) as channel, asyncio.timeout(60):
+        # With a window that grows, gRPC can take the whole snapshot for a client that does not read.
+        narrow = grpc.aio.insecure_channel(config.address, [("grpc.http2.bdp_probe", 0)])
+        async with one_node(config) as channel, narrow, asyncio.timeout(60):
             stub: Any = CacheStub(channel)
             await led(channel, "first")
             value = pb.Put(value=bytes(limits.VALUE_BYTES_MAX))
             for number in range(30):
                 await stub.Put(pb.PutRequest(key=pb.Key(key_text=f"k{number:02}"), put=value))
-            stopped, other = opened(channel), opened(channel)
+            stopped, other = opened(narrow), opened(channel)
             for call in (stopped, other):
                 await call.write(start(1, b"k", or_snapshot=True))
                 await call.read()

@@ -69,7 +69,7 @@ def ask(
         lambda node: f"node:{node}", is_connected=(connected or {2, 3, 4}).__contains__,
     )  # fmt: skip
     unary = Unary(served, peers)  # type: ignore[arg-type]  # as far as it is used
-    context = SimpleNamespace(invocation_metadata=lambda: ())
+    context = SimpleNamespace(invocation_metadata=lambda: (), auth_context=dict)
     answered = asyncio.run(unary.ask(requests.asked(request), timeout_s, context))
     return answered.header.node
 
