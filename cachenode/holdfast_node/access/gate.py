@@ -1,4 +1,4 @@
-"""The rights as this node knows them: its copy of the access table, and what follows from it for a caller.
+"""Looks up the identity and rights of callers in this node's copy of the access table.
 
 Invariant: a node that may be in a cluster with rights, and has no copy, serves nobody until it gets one.
 node/access_sync.py keeps the copy current. rpc/access/callers.py finds out who is calling.
@@ -29,7 +29,7 @@ _USUAL: Final = pb.NamespaceAccess()
 
 
 class Claim(NamedTuple):
-    """What a caller has presented: a name that a certificate or a node vouches for, or a token.
+    """A caller's credentials: an API token, or a name from a certificate or a forwarding node.
 
     sha256: of the token; None: another node has checked it.
     """
@@ -47,7 +47,7 @@ class Claim(NamedTuple):
 
 
 class Identity(NamedTuple):
-    """What a claim is worth. grants None: nothing, because of `problem`. until: seconds since 1970."""
+    """A checked claim. grants: None if it is rejected, see `problem`. until: its expiry, in Unix time."""
 
     name: str
     grants: Grants | None

@@ -1,1 +1,1 @@
-"""The ports of a node for gRPC and HTTP, and its certificates. Knows nothing of what is served."""
+"""The gRPC and HTTP listeners of a node, and its TLS certificates."""

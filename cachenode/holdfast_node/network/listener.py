@@ -1,4 +1,4 @@
-"""Accepts TCP connections and tells TLS from plaintext by their first byte, which it leaves unread.
+"""Accepts TCP connections and detects TLS by peeking at the first byte.
 
 A connection that stays silent is closed after SILENT_S, or earlier if SILENT_MAX newer ones are silent too.
 """

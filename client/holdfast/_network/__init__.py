@@ -1,1 +1,1 @@
-"""gRPC channels and what proves who is at their ends: TLS and API tokens. Nodes use them too."""
+"""gRPC channels, TLS credentials and API tokens, for clients and nodes."""

@@ -1,1 +1,1 @@
-"""Applies the access table to calls: who is calling, and what each method and operation needs."""
+"""Authentication and authorization of gRPC and HTTP calls."""

@@ -29,7 +29,7 @@ SERVICE = "holdfast.v1.Backup"
 LOAD_PERCENT_DEFAULT = 20
 READERS_MAX = 4
 STALLED_S = 120.0
-"""A reader that takes nothing for so long is given up: its image keeps old values in memory."""
+"""Timeout for a stalled reader, whose image keeps old values in memory."""
 PROPOSAL_S = 10.0
 
 
