@@ -25,6 +25,8 @@ MIB: Final = 1024 * 1024
 # Other nodes connect to a node at its gRPC port + this number (decision 0008).
 PEER_PORT_ABOVE: Final = 10_000
 GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
+# The default port of the direct path is so far above the gRPC port.
+DIRECT_PORT_ABOVE: Final = 5_000
 
 # ---- one operation (refused INVALID, the field is named) ---------------------------------------------
 

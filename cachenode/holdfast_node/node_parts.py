@@ -43,6 +43,7 @@ from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.direct_port import DirectPort
 from holdfast_node.network.http import HttpServer, Page
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.node import addresses as address_book
@@ -342,7 +343,7 @@ class NodeParts:
         self._driver.wake_soon()
 
     async def serve(self) -> None:
-        """Opens the gRPC port. This is the last step, so every client that connects is served."""
+        """Opens the ports for clients. This is the last step, so every client that connects is served."""
         server = grpc_port.server(self.config, Guard(self._served, self.config))
         leader = LeaderCalls(self._served, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
@@ -357,6 +358,10 @@ class NodeParts:
             )
         )
         add_HealthServicer_to_server(self._health_service, server)
+        if self.config.direct:
+            direct = DirectPort(self.config, self._tls, self._cache.direct_stream)
+            self._stack.push_async_callback(direct.close)
+            self._served.direct_address = direct.open()
         await self._stack.enter_async_context(grpc_port.serving(server, self.config, self._tls))
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)

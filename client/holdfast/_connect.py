@@ -34,6 +34,7 @@ _AWAITED: Final = (
 _HOST: Final = re.compile(r"[^\s\x00-\x1f\x7f:/@?#\[\],]+|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]")
 _BARE_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F:.]+")
 _UNIX_BYTES_MAX: Final = len("unix:") + 107
+_NO: Final = ("0", "false", "no", "off")
 _TLS_SCHEMES: Final = ("https", "grpcs")
 # Address schemes that gRPC resolves itself.
 _RESOLVER: Final = re.compile(r"dns:(?://[^/]*/)?|ipv[46]:")
@@ -88,6 +89,7 @@ def connect(
     name: str = "",
     tls: Tls | bool | None = None,
     api_token: str | os.PathLike[str] | None = None,
+    direct: bool | None = None,
 ) -> Connecting:
     """Connects to a cluster and returns a `Client`.
 
@@ -112,6 +114,8 @@ def connect(
         api_token: the token of a user, or the `Path` of a file with it, which may be replaced at any time.
             It is only sent over TLS. Default: HOLDFAST_TOKEN or HOLDFAST_TOKEN_FILE; without a token, the
             client is the user that its certificate names.
+        direct: whether streams move from gRPC to the faster direct path where a node offers it. Default: yes,
+            unless HOLDFAST_DIRECT is false.
 
     Raises:
         DeadlineError: no node answered in time. The message has the last connection failure.
@@ -120,7 +124,7 @@ def connect(
         TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
         RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
     """
-    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls, api_token)
+    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct)
     make.__qualname__ = "holdfast.connect"  # type: ignore[attr-defined]  # for "... was never awaited"
     return Connecting(make)
 
@@ -134,12 +138,15 @@ async def _connect(
     name: str,
     tls: Tls | bool | None,
     api_token: str | os.PathLike[str] | None,
+    direct: bool | None,
 ) -> Client:
     green_threads.check_threads()
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
     credentials = find_credentials(tls, endpoints or os.environ.get(VARIABLE, ""))
-    channels = Channels(credentials, find_token(api_token, has_tls=credentials is not None))
+    channels = Channels(
+        credentials, find_token(api_token, has_tls=credentials is not None), direct=_may_go_direct(direct)
+    )
     session = Session(text(name, "name"), channels=channels)
     try:
         client = Client(
@@ -152,6 +159,17 @@ async def _connect(
         await session.close()
         raise
     return client
+
+
+def _may_go_direct(given: bool | None) -> bool:
+    if isinstance(given, bool):
+        return given
+    if given is not None:
+        raise wrong_type("direct", "True or False", given)
+    word = os.environ.get("HOLDFAST_DIRECT", "").strip().lower()
+    if word not in {"", "1", "true", "yes", "on", *_NO}:
+        raise invalid("HOLDFAST_DIRECT", f"must be true or false, not {word!r}")
+    return word not in _NO
 
 
 def find_endpoints(given: str | Iterable[str] | None) -> tuple[tuple[str, ...], str]:

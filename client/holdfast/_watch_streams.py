@@ -22,7 +22,8 @@ import warnings
 import weakref
 from typing import Any, Final
 
-from holdfast._network.channels import EOF, BytesStream, describe
+from holdfast._network.channels import BytesStream, describe
+from holdfast._network.direct import EOF
 from holdfast._protocol import wire
 from holdfast._session import retry
 from holdfast._session.session import Session

@@ -5,26 +5,26 @@
 
 Every method runs the method of `client.Client` with the same name and arguments, and returns when it is done.
 
-Invariant: all work happens on one event loop in one background thread; any number of threads may use the
-client. Ctrl-C cancels the operation in progress. A write may then have taken effect.
+Any number of threads may use the client. Their calls share frames on an event loop in a background thread;
+a caller that is alone talks to the node itself. Ctrl-C cancels the operation in progress. A write may then
+have taken effect.
 """
 
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
+import copy
 import os
-import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
+from holdfast._blocking.loop_thread import LoopThread
 from holdfast._network.settings import Tls
-from holdfast._process import fork_guard, green_threads
-from holdfast._process.home_loop import CLOSED
+from holdfast._process.home_loop import NoLoop, running_loop
 from holdfast._protocol.argument_types import real
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
@@ -35,90 +35,6 @@ from holdfast.watch import Watch
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# The time that the session of a client that was never closed has to end, before its loop stops.
-FORGOTTEN_S: Final = 1.0
-
-
-class LoopThread:
-    """An event loop in a background thread.
-
-    Invariant: every coroutine given to `run` ends, even if `stop` is called at the same time.
-    """
-
-    def __init__(self) -> None:
-        green_threads.check_threads()
-        green_threads.check_waiting()
-        self.birth = fork_guard.OwnerProcess()
-        self._loop = asyncio.new_event_loop()
-        self._is_stopped = False
-        self._lock = threading.Lock()  # held while work is submitted, so that none is submitted after `stop`
-        self._thread = threading.Thread(target=self._serve, name="holdfast", daemon=True)
-        self._thread.start()
-
-    def _serve(self) -> None:
-        asyncio.set_event_loop(self._loop)
-        try:
-            self._loop.run_forever()
-        finally:
-            self._loop.run_until_complete(_cancel_tasks())
-            self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-            self._loop.close()
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs a coroutine on the loop and returns its result."""
-        try:
-            future = self._submit(work)
-        except BaseException:
-            work.close()
-            raise
-        try:
-            return future.result()
-        except BaseException:
-            future.cancel()
-            raise
-
-    def _submit(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
-        self.birth.check()  # a forked process has neither the loop nor the thread
-        if threading.current_thread() is self._thread:
-            message = (
-                "this call runs on the client's own event loop, which would wait for itself:"
-                " await the client that `run` passes to your function"
-            )
-            raise ClientUnusableError(Reason.STOPPED, message)
-        with self._lock:
-            if self._is_stopped:
-                raise ClientUnusableError(Reason.STOPPED, CLOSED)
-            return asyncio.run_coroutine_threadsafe(work, self._loop)
-
-    def stop(self) -> None:
-        """Stops the loop and waits for its thread to end."""
-        with self._lock:
-            if not self._is_stopped:
-                self._is_stopped = True
-                self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-
-    def stop_soon(self) -> None:
-        """Stops the loop after FORGOTTEN_S, for a client that was garbage-collected without being closed.
-
-        Takes no lock, because the garbage collector may run this at any point.
-        """
-        if not self.birth.is_inherited:
-            with suppress(RuntimeError):  # closed already
-                self._loop.call_soon_threadsafe(self._loop.call_later, FORGOTTEN_S, self._stop_here)
-
-    def _stop_here(self) -> None:
-        self._is_stopped = True
-        self._loop.stop()
-
-
-async def _cancel_tasks() -> None:
-    """Cancels all other tasks of this loop and waits until they have ended."""
-    others = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in others:
-        task.cancel()
-    await asyncio.gather(*others, return_exceptions=True)
-
 
 def _blocking(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
@@ -126,6 +42,26 @@ def _blocking(
     @wraps(method)
     def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._thread.run(method(self._client, *args, **kwargs))
+
+    return call
+
+
+def _single(
+    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingClient, P], T]:
+    """For a method that submits one operation and awaits nothing else."""
+
+    @wraps(method)
+    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        if self._unlooped is None or running_loop() is not None:
+            return self._thread.run(method(self._client, *args, **kwargs))
+        self._thread.birth.check()
+        try:
+            method(self._unlooped, *args, **kwargs).send(None)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        raise AssertionError("the backend blocks, so the method cannot suspend")
 
     return call
 
@@ -219,21 +155,27 @@ class BlockingWatch:
 class BlockingClient:
     """The blocking form of `Client`, with the same methods. Create it with `connect_blocking`."""
 
-    def __init__(self, thread: LoopThread, client: Client) -> None:
+    def __init__(self, thread: LoopThread, client: Client, own_thread: Any = None) -> None:
         self._thread = thread
         self._client = client
+        self._unlooped: Client | None = None
+        self._close_lines: Callable[[], object] = lambda: None
+        if own_thread is not None:
+            self._unlooped = copy.copy(client)
+            self._unlooped._backend, self._unlooped._home = own_thread, NoLoop()
+            self._close_lines = weakref.finalize(self, own_thread.close)
         self._finalizer = weakref.finalize(self, thread.stop_soon)
         self._finalizer.atexit = False
 
-    get = _blocking(Client.get)
-    put = _blocking(Client.put)
+    get = _single(Client.get)
+    put = _single(Client.put)
     get_many = _blocking(Client.get_many)
     put_many = _blocking(Client.put_many)
-    delete = _blocking(Client.delete)
-    compare_and_set = _blocking(Client.compare_and_set)
-    increment = _blocking(Client.increment)
-    touch = _blocking(Client.touch)
-    txn = _blocking(Client.txn)
+    delete = _single(Client.delete)
+    compare_and_set = _single(Client.compare_and_set)
+    increment = _single(Client.increment)
+    touch = _single(Client.touch)
+    txn = _single(Client.txn)
     scan_page = _blocking(Client.scan_page)
     delete_range = _blocking(Client.delete_range)
     scan = _iterating(Client.scan)
@@ -283,6 +225,7 @@ class BlockingClient:
         except RuntimeError:
             return
         self._thread.stop()
+        self._close_lines()
 
     def __enter__(self) -> Self:
         return self
@@ -316,6 +259,7 @@ def connect_blocking(
     name: str = "",
     tls: Tls | bool | None = None,
     api_token: str | os.PathLike[str] | None = None,
+    direct: bool | None = None,
 ) -> BlockingClient:
     """Connects to a cluster, for programs without an event loop.
 
@@ -324,7 +268,9 @@ def connect_blocking(
 
     Arguments and errors are those of `holdfast.connect`.
     """
-    from holdfast._connect import connect  # loads gRPC, which the blocking fake does not need
+    # These load gRPC, which the blocking fake does not need.
+    from holdfast._blocking.own_thread import OwnThread
+    from holdfast._connect import connect
 
     thread = LoopThread()
 
@@ -338,10 +284,13 @@ def connect_blocking(
             name=name,
             tls=tls,
             api_token=api_token,
+            direct=direct,
         )
 
     try:
-        return BlockingClient(thread, thread.run(make()))
+        client = thread.run(make())
+        session_of_client: Any = client._backend
+        return BlockingClient(thread, client, OwnThread(session_of_client, thread))
     except BaseException:
         thread.stop()
         raise

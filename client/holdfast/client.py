@@ -45,7 +45,7 @@ from holdfast._protocol.arguments import (
 )
 from holdfast._session.call import WRITE
 from holdfast.errors import Reason, error
-from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX
+from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.shardmap import Shard
 from holdfast.token import BadTokenError
 from holdfast.types import (
@@ -132,7 +132,8 @@ class Client(BulkOperations):
             level, bound = self._level(level, bound_ms, or_linearizable)
             kind = wire.get(level, bound, or_linearizable)
         timeout = self.timeout_s if timeout_s is None else checked_timeout(timeout_s)
-        return reading(await self._backend.submit(self.namespace, raw, raw, kind, level, timeout))
+        answer = await self._backend.submit(self.namespace, raw, raw, kind, level, timeout)
+        return answer[0] if type(answer[0]) is Reading else reading(answer)
 
     async def put(
         self,
@@ -173,15 +174,18 @@ class Client(BulkOperations):
         if running_loop() is not self._home.loop:
             self._home.check()
         raw = key if type(key) is bytes and 0 < len(key) <= KEY_BYTES_MAX else key_bytes(key)
-        body = value_bytes(value)
-        if ttl_ms is ttl is if_revision is None and not (if_absent or if_present or return_previous):
-            kind = wire.plain_put(body)
+        body = value if type(value) is bytes and len(value) <= VALUE_BYTES_MAX else value_bytes(value)
+        kind: wire.Kind
+        if if_revision is None and not (if_absent or if_present or return_previous):
+            kind = body, 0 if ttl_ms is ttl is None else ttl_in_ms(ttl_ms, ttl, "put.ttl_ms")
         else:
             check_put_conditions(if_revision, if_absent, if_present)
             lifetime = ttl_in_ms(ttl_ms, ttl, "put.ttl_ms")
             kind = wire.put(body, lifetime, if_revision, if_absent, if_present, return_previous)
         timeout = self.timeout_s if timeout_s is None else checked_timeout(timeout_s)
         result, _ = await self._backend.submit(self.namespace, raw, raw, kind, WRITE, timeout)
+        if type(result) is PutResult:
+            return result
         return PutResult(result.revision, _value(result) if return_previous else None)
 
     async def delete(
@@ -454,6 +458,7 @@ class Client(BulkOperations):
         if running_loop() is not self._home.loop:
             self._home.check()
         raw = key_bytes(key)
+        result: wire.Result
         result, _ = await self._backend.submit(
             self.namespace, raw, raw, kind, WRITE, self._timeout(timeout_s)
         )

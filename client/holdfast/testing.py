@@ -30,13 +30,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
 from holdfast._process.home_loop import HomeLoop
 from holdfast._protocol import wire
 from holdfast._protocol.argument_types import real
 from holdfast._protocol.arguments import key_bytes
 from holdfast._session.call import Answer
-from holdfast.blocking import BlockingClient, LoopThread
+from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
@@ -85,7 +86,7 @@ class FakeBackend:
         namespace: str,
         where: bytes,
         key: bytes,
-        kind: bytes,
+        kind: wire.Kind,
         level: int,
         timeout_s: float,
         *,
@@ -94,7 +95,7 @@ class FakeBackend:
     ) -> asyncio.Future[Answer]:
         """See `Session.submit`."""
         del where, timeout_s, is_place, paced
-        operation = wire.OperationMessage.FromString(kind)
+        operation = wire.OperationMessage.FromString(wire.encoded(kind))
         operation.key = key
         return asyncio.ensure_future(self._carry_out(namespace, operation, level))
 

@@ -66,6 +66,18 @@ class Served(NamedTuple):
     applied_index: int
     age_ms: int | None
 
+    @property
+    def path(self) -> str:
+        """How the answer came: "grpc", "direct", or "memory" from a near cache."""
+        return "grpc"
+
+
+class ServedDirectly(Served):
+    """The path is no field, because programs may unpack the four that there are."""
+
+    __slots__ = ()
+    path = "direct"
+
 
 class Item(NamedTuple):
     """A key and its value, as a scan returns it.

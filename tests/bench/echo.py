@@ -20,7 +20,8 @@ from typing import Any
 import grpc
 import uvloop
 from grpc import aio
-from holdfast._network.channels import EOF, OPTIONS
+from holdfast._network.channels import OPTIONS
+from holdfast._network.direct import EOF
 
 from tests.bench import percentiles
 from tests.bench.generator import say, settle, wait_for_start

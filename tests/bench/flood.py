@@ -24,7 +24,7 @@ from typing import Any
 
 import uvloop
 from holdfast._protocol import wire
-from holdfast._session.stream import FRAME_OPERATIONS_MAX
+from holdfast._session.streams.stream import FRAME_OPERATIONS_MAX
 from holdfast.errors import Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 

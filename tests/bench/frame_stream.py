@@ -12,7 +12,8 @@ from collections.abc import Callable
 from typing import Any
 
 from grpc import aio
-from holdfast._network.channels import EOF, OPTIONS
+from holdfast._network.channels import OPTIONS
+from holdfast._network.direct import EOF
 from holdfast._protocol import wire
 
 Take = Callable[[Any, float], None]

@@ -17,7 +17,7 @@ from typing import Any
 
 import holdfast
 import uvloop
-from holdfast._network import channels
+from holdfast._network import channels, direct
 
 from tests.bench import percentiles, traffic
 from tests.bench.closed_loop import Tally, closed_loop
@@ -34,12 +34,11 @@ class Counted:
 
     def __init__(self, stream: channels.BytesStream) -> None:
         self._stream = stream
-        self.done_writing = stream.done_writing
         self.cancel = stream.cancel
 
     async def read(self) -> Any:
         data = await self._stream.read()
-        if data is not channels.EOF:
+        if data is not direct.EOF:
             self.totals["frames_in"] += 1
             self.totals["bytes_in"] += len(data)
         return data

@@ -22,7 +22,7 @@ PURE = (
     "holdfast.token",
     "holdfast.errors",
     "holdfast._session.retry",
-    "holdfast._session.liveness",
+    "holdfast._session.streams.liveness",
     "holdfast._session.group_clocks",
     "holdfast.cli.bench.timeline",
     "holdfast.cli.bench.plan",
@@ -112,7 +112,7 @@ STOPS_AT = {
     ),
     # Message classes: these modules convert between them and our own types.
     "holdfast.v1": (
-        "holdfast._session.stream",
+        "holdfast._session.streams.stream",
         "holdfast.watch",
         "holdfast._protocol.wire",
         "holdfast._shard_messages",
@@ -121,6 +121,7 @@ STOPS_AT = {
         "holdfast.cli.placement.*",
         "holdfast.cli.backup.*",
         "holdfast_node.access.*",
+        "holdfast_node.cache.encoding.columns",
         "holdfast_node.cache.encoding.commands",
         "holdfast_node.cache.encoding.operations",
         "holdfast_node.rpc.*",

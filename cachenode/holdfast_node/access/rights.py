@@ -51,6 +51,9 @@ class KeyRights(NamedTuple):
             if not all(compare.key.startswith(self.read, skip) for compare in compares):
                 return "read"
             return next(filter(None, (self.lacking(step, skip) for step in (*then, *otherwise))), "")
+        if op.many is not None:
+            needed, prefixes = ("write", self.write) if op.is_write else ("read", self.read)
+            return "" if all(key.startswith(prefixes, skip) for key in op.many.keys) else needed
         keys = keys_of(op, skip)
         if op.is_write and not covers(self.write, keys):
             return "write"

@@ -9,6 +9,7 @@ share one class, because every operation creates one.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from holdfast.keys import KeyRange
@@ -16,8 +17,21 @@ from holdfast.keys import KeyRange
 from holdfast_node import limits
 
 # Kinds of operations, in the order of Operation.kind in cache.proto.
-GET, PUT, DELETE, COMPARE_AND_SET, INCREMENT, TOUCH, SCAN, TXN = range(1, 9)
-KIND_NAMES = ("", "get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn")
+GET, PUT, DELETE, COMPARE_AND_SET, INCREMENT, TOUCH, SCAN, TXN, GET_MANY, PUT_MANY = range(1, 11)
+KIND_NAMES = (
+    "",
+    "get",
+    "put",
+    "delete",
+    "compare_and_set",
+    "increment",
+    "touch",
+    "scan",
+    "txn",
+    "get",
+    "put",
+)
+_READS = frozenset((GET, SCAN, GET_MANY))
 
 # Op.presence: whether the key must exist.
 EITHER, ABSENT, PRESENT = 0, 1, 2
@@ -52,13 +66,24 @@ class Transaction(NamedTuple):
     otherwise: tuple[Op, ...]
 
 
+class Columns(NamedTuple):
+    """Gets, which have only `keys`, or puts without conditions. `ttls` is empty if no key expires."""
+
+    keys: Sequence[bytes]
+    sequences: Sequence[int] = ()
+    not_afters: Sequence[int] = ()
+    checks: Sequence[int] = ()
+    values: Sequence[bytes] = ()
+    ttls: Sequence[int] = ()
+
+
 class Op(NamedTuple):
     """One decoded operation. Fields that its kind does not use keep their defaults.
 
     Attributes:
         sequence: >= 1; 0 in a Txn's steps.
-        kind: GET .. TXN.
-        key: b'' for SCAN, TXN and deletes of a range.
+        kind: GET .. PUT_MANY.
+        key: b'' for SCAN, TXN, GET_MANY, PUT_MANY and deletes of a range.
         not_after: writes: the stamp, ms, after which the write must not take effect.
         check: writes: CRC-32 of the operation's bytes. It distinguishes a repeat from a reused sequence.
         value, ttl_ms: PUT, COMPARE_AND_SET, INCREMENT, TOUCH; ttl 0: does not expire.
@@ -70,6 +95,7 @@ class Op(NamedTuple):
         limit, keys_only: SCAN.
         among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
             are in `among`, by their names without the hash. None: all keys.
+        many: GET_MANY, PUT_MANY.
     """
 
     sequence: int
@@ -92,11 +118,12 @@ class Op(NamedTuple):
     sum: Sum | None = None
     txn: Transaction | None = None
     among: KeyRange | None = None
+    many: Columns | None = None
 
     @property
     def is_write(self) -> bool:
         """Whether the operation goes through the log."""
-        return self.kind != GET and self.kind != SCAN  # noqa: PLR1714 -- twice as fast as `in` here
+        return self.kind not in _READS
 
     def keys(self) -> tuple[bytes, ...]:
         """The keys that it names, in order, each once; empty for ranges."""
@@ -106,6 +133,8 @@ class Op(NamedTuple):
             named += [step.key for step in then]
             named += [step.key for step in otherwise]
             return tuple(sorted(dict.fromkeys(named)))
+        if self.many is not None:
+            return tuple(sorted(dict.fromkeys(self.many.keys)))
         return (self.key,) if self.range is None else ()
 
     def span(self) -> KeyRange:
@@ -121,4 +150,15 @@ class Op(NamedTuple):
         """The most keys that applying it may touch. This counts against ENTRY_KEYS_MAX."""
         if self.kind == TXN:
             return max(1, len(self.keys()))
+        if self.many is not None:
+            return len(self.many.keys)
         return 1 if self.range is None else limits.DELETE_KEYS_MAX
+
+
+def row_count(ops: Sequence[Op]) -> int:
+    """How many operations these are to their callers: each row of columns is one."""
+    count = len(ops)
+    for op in ops:
+        if op[-1] is not None:  # `many`, by position because that is faster
+            count += len(op[-1].keys) - 1
+    return count

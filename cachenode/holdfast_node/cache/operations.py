@@ -43,7 +43,7 @@ from holdfast_node.cache.op import (
     Op,
 )
 from holdfast_node.cache.op import PUT as PUT_OP
-from holdfast_node.cache.results import OpResult, Page, TxnOutcome, found_value, success
+from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome, found_value, success
 from holdfast_node.feature_levels import ACCESS_LEVEL
 
 _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
@@ -287,18 +287,42 @@ def _room_for(
 
 
 def read(space: Keyspace, op: Op, hide_expired_at: int | None, now_ms: int = 0) -> OpResult:
-    """Serves a Get or Scan. Changes nothing."""
+    """Serves a Get, GetMany or Scan. Changes nothing."""
     if op.kind == GET:
         record = space.buckets.get(op.key)
         if hide_expired_at is not None and record is not None and 0 < _unpack(record)[2] <= hide_expired_at:
             record = None
         return found(record, now_ms or space.stamp_ms)
-    assert op.range is not None, "reads are Get and Scan"
+    if op.many is not None:
+        return _found_many(
+            space.buckets.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at or 0
+        )
+    assert op.range is not None, "the remaining read is Scan"
     page = scan(
         space, op.range.start, op.range.end, op.limit, limits.SCAN_BYTES_MAX, op.keys_only, hide_expired_at,
         op.among, now_ms,
     )  # fmt: skip
     return OpResult(page=page)
+
+
+def _found_many(records: list[bytes | None], stamp_ms: int, hide_expired_at: int) -> OpResult:
+    """The result of a GetMany. It ends like a page of a scan, with the value that reaches the size."""
+    revisions, values, ttls = [], [], []
+    room = limits.SCAN_BYTES_MAX
+    for record in records:
+        revision, value, ttl_ms = 0, b"", 0
+        if record is not None:
+            _, written, deadline_ms = _unpack(record)
+            if not 0 < deadline_ms <= hide_expired_at:
+                revision, value = written, record[HEADER_BYTES:]
+                ttl_ms = max(deadline_ms - stamp_ms, 1) if deadline_ms else 0
+        revisions.append(revision)
+        values.append(value)
+        ttls.append(ttl_ms)
+        room -= len(value)
+        if room <= 0:
+            break
+    return OpResult(many=ManyResults(revisions, values, ttls))
 
 
 def scan(

@@ -1,11 +1,7 @@
-"""A fast path for runs of plain puts, applied column by column. Followers and restarting nodes mostly do
-this.
+"""Applies puts without conditions column by column: a PutMany, or a run of single puts.
 
-A replica that did not propose an entry receives its operations as bytes. Most runs consist of puts of small
-values without conditions or deadlines. Decoding and applying them one by one costs three times as much as
-this path: encoding/operations.py reads a run's fields as columns, and `apply` changes keys, history and
-session table a column at a time. If a run meets a deadline, a repeat or the budget, the whole run takes the
-general path.
+`apply` changes keys, history and session table a column at a time, at a third of the cost of one put after
+the other. If a put meets a deadline, a repeat or the budget, all of them take the general path.
 
 tests/property/test_plain_puts.py checks that both paths give the same results, events, counts and digest.
 """
@@ -17,14 +13,13 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 
 from holdfast_node.cache.encoding.bounds import DecodeError
-from holdfast_node.cache.encoding.operations import PlainPuts
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, NO_DEADLINE, RECORD_OVERHEAD, Bucket
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import PUT, Op
+from holdfast_node.cache.op import PUT, Columns, Op
 from holdfast_node.cache.overwrite import overwrites
-from holdfast_node.cache.results import OpResult, Successes
+from holdfast_node.cache.results import ManyResults, OpResult, Successes
 from holdfast_node.cache.sessions import Session, Sessions
 from holdfast_node.limits import (
     EVENT_OVERHEAD_BYTES,
@@ -34,19 +29,27 @@ from holdfast_node.limits import (
 )
 
 _pack = HEADER.pack
+_RAISED = tuple(min(recency + 1, RECENCY_MAX) for recency in range(256))
+
+
+def as_one(results: Sequence[OpResult]) -> OpResult:
+    """The result of a PutMany, from those of its rows."""
+    if isinstance(results, Successes):
+        return OpResult(many=ManyResults(results.revisions))
+    return OpResult(many=ManyResults([0 if result.error else result.revision for result in results]))
 
 
 def apply(
     space: Keyspace,
     sessions: Sessions,
     session: Session,
-    puts: PlainPuts,
+    puts: Columns,
     otherwise: Callable[[Op | DecodeError, Session], OpResult],
 ) -> Sequence[OpResult]:
     """Applies a session's run. `otherwise` applies single operations that need the general path."""
     keys, values = puts.keys, puts.values
     count = len(keys)
-    if _is_timely(space, sessions, session, puts) and len(set(keys)) == count:
+    if not puts.ttls and _is_timely(space, sessions, session, puts) and len(set(keys)) == count:
         buckets = space.buckets
         row = buckets._buckets
         homes = [row[at - 1] for at in map(bisect_right, repeat(buckets._starts), keys)]
@@ -57,11 +60,11 @@ def apply(
                 _pack(RECENCY_NEW, revision, 0) + value
                 for revision, value in zip(revisions, values, strict=True)
             ]
-        elif any(old is not None and old[9:HEADER_BYTES] != NO_DEADLINE for old in before):
+        elif space.deadlines.count and any(old and old[9:HEADER_BYTES] != NO_DEADLINE for old in before):
             records = []
         else:
             records = [
-                _pack(RECENCY_NEW if old is None else min(old[0] + 1, RECENCY_MAX), revision, 0) + value
+                _pack(RECENCY_NEW if old is None else _RAISED[old[0]], revision, 0) + value
                 for old, revision, value in zip(before, revisions, values, strict=True)
             ]
         if records:
@@ -77,11 +80,13 @@ def apply(
             sessions.byte_count += count * REPEAT_RECORD_BYTES
             sessions.record_count += count
             return Successes(revisions)
-    fields = zip(puts.sequences, repeat(PUT), keys, puts.not_afters, puts.checks, values)
+    fields = zip(
+        puts.sequences, repeat(PUT), keys, puts.not_afters, puts.checks, values, puts.ttls or repeat(0)
+    )
     return overwrites(space, sessions, session, [Op(*each) for each in fields], otherwise)
 
 
-def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: PlainPuts) -> bool:
+def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: Columns) -> bool:
     """Whether every put is new and in time, and has room even if all keys are new."""
     stamp_ms, count, sequences = space.stamp_ms, len(puts.keys), puts.sequences
     size = sum(map(len, puts.keys)) + sum(map(len, puts.values)) + count * (HEADER_BYTES + RECORD_OVERHEAD)
@@ -98,7 +103,11 @@ def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: Plai
 
 
 def _write(
-    space: Keyspace, homes: list[Bucket], keys: list[bytes], records: list[bytes], before: list[bytes | None]
+    space: Keyspace,
+    homes: list[Bucket],
+    keys: Sequence[bytes],
+    records: list[bytes],
+    before: list[bytes | None],
 ) -> None:
     """Writes the records into their buckets and splits those that have become too large."""
     buckets, grown = space.buckets, 0
@@ -120,7 +129,7 @@ def _write(
 
 
 def _remember(
-    space: Keyspace, keys: list[bytes], revisions: range, records: list[bytes], before: list[bytes | None]
+    space: Keyspace, keys: Sequence[bytes], revisions: range, records: list[bytes], before: list[bytes | None]
 ) -> None:
     """Adds the events to the history."""
     counts = [

@@ -27,6 +27,14 @@ class TxnOutcome(NamedTuple):
     results: tuple[OpResult, ...]
 
 
+class ManyResults(NamedTuple):
+    """As holdfast.v1.ManyResults."""
+
+    revisions: Sequence[int]
+    values: Sequence[bytes] = ()
+    ttls: Sequence[int] = ()
+
+
 class OpResult(NamedTuple):
     """The result of one operation.
 
@@ -45,6 +53,7 @@ class OpResult(NamedTuple):
         field: INVALID and failed steps: the field at fault, dotted.
         retry_after_ms: BUSY: when to retry.
         next: with `more`, if known: the start of the next page.
+        many: GetMany and PutMany.
     """
 
     error: int = 0
@@ -60,6 +69,7 @@ class OpResult(NamedTuple):
     field: str = ""
     retry_after_ms: int = 0
     next: bytes = b""
+    many: ManyResults | None = None
 
 
 _new = tuple.__new__
@@ -70,7 +80,7 @@ _AFTER_TTL = tuple(OpResult())[5:]
 def success(revision: int) -> OpResult:
     """A success with a revision only: the result of most writes.
 
-    It is built by position because the constructor of the named tuple fills thirteen fields with defaults, at
+    It is built by position because the constructor of the named tuple fills in all defaults, at
     twice the cost.
     """
     return _new(OpResult, (0, revision, *_REST))
@@ -79,20 +89,20 @@ def success(revision: int) -> OpResult:
 class Successes(Sequence[OpResult]):
     """Behaves like a list of `success(revision)`, but creates each only when it is read. Most never are."""
 
-    __slots__ = ("_revisions",)
+    __slots__ = ("revisions",)
 
     def __init__(self, revisions: range) -> None:
-        self._revisions = revisions
+        self.revisions = revisions
 
     def __len__(self) -> int:
-        return len(self._revisions)
+        return len(self.revisions)
 
     @overload
     def __getitem__(self, at: int) -> OpResult: ...
     @overload
     def __getitem__(self, at: slice) -> Successes: ...
     def __getitem__(self, at: int | slice) -> OpResult | Successes:
-        found = self._revisions[at]
+        found = self.revisions[at]
         return Successes(found) if isinstance(found, range) else success(found)
 
     def __eq__(self, other: object) -> bool:

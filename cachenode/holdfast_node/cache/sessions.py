@@ -16,6 +16,7 @@ Writes with an empty session id have no records: a repeat would take effect agai
 from __future__ import annotations
 
 import heapq
+import zlib
 from collections import deque
 from collections.abc import Sequence
 
@@ -139,7 +140,8 @@ class Session:
         if known is None or known[1] < stamp_ms:
             return None
         check, _, revision, outcome = known
-        if check != op.check:
+        # A put may first have been a row of a PutMany, whose check covers key and value.
+        if check != op.check and not (op.kind == PUT and check == zlib.crc32(op.key + op.value)):
             return OpResult(
                 int(Reason.SEQUENCE_REUSED),
                 message=f"sequence {op.sequence} was already used for another operation",
@@ -300,7 +302,7 @@ class Sessions:
     def _drop_below(self, session: Session, mark: int) -> None:
         applied = session.applied
         if mark - session.mark <= len(applied):
-            gone = [sequence for sequence in range(session.mark, mark) if sequence in applied]
+            gone = list(filter(applied.__contains__, range(session.mark, mark)))
         else:
             gone = [sequence for sequence in applied if sequence < mark]
         self._drop(session, gone)

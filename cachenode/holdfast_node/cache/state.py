@@ -35,14 +35,13 @@ from holdfast_node.cache import handover, operations, plain_puts, restore
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Entry, Run
-from holdfast_node.cache.encoding.operations import PlainPuts
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
 from holdfast_node.cache.keyspace.inherited_events import Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import Op
+from holdfast_node.cache.op import Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult, Page
@@ -225,7 +224,7 @@ class State:
         space.begin_entry(opened.stamp_ms)
         self._sessions.forget_late(space.stamp_ms)
         if opened.kind == commands.BATCH:
-            parts: Sequence[Sequence[Op | DecodeError] | PlainPuts]
+            parts: Sequence[Sequence[Op | DecodeError] | Columns]
             parts = decoded if decoded is not None else commands.read_writes(entry, opened.runs, opened.units)
             results = [self._apply_run(run, ops) for run, ops in zip(opened.runs, parts, strict=True)]
         elif opened.kind in _SEAL_COMMANDS:
@@ -283,14 +282,14 @@ class State:
             assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
             space.policy = entry.policy
 
-    def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | PlainPuts) -> list[OpResult]:
+    def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> list[OpResult]:
         stamp_ms = self._space.stamp_ms
         if run.author:
             first = len(self._space.history.events)
             unsigned = self._apply_run(run._replace(author=""), ops)
             self._space.history.sign(first, (run.author, stamp_ms))
             return unsigned
-        if isinstance(ops, PlainPuts):
+        if isinstance(ops, Columns):
             until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
             results = plain_puts.apply(self._space, self._sessions, session, ops, self._apply_once)
@@ -307,6 +306,8 @@ class State:
         """Applies a write without a session."""
         if isinstance(op, DecodeError):
             return OpResult(int(op.reason), message=op.message, field=op.field)
+        if op.many is not None:
+            return OpResult(int(Reason.INVALID), message="needs a session", field="put_many")
         stamp_ms = self._space.stamp_ms
         if not stamp_ms <= op.not_after <= stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:
             return _untimely(op, stamp_ms)
@@ -316,6 +317,9 @@ class State:
         """Applies a write of a session: a repeated write gets its recorded result."""
         if isinstance(op, DecodeError):
             return self._apply_operation(op)
+        if op.many is not None:
+            rows = plain_puts.apply(self._space, self._sessions, session, op.many, self._apply_once)
+            return plain_puts.as_one(rows)
         stamp_ms = self._space.stamp_ms
         if not stamp_ms <= op.not_after <= stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:
             return _untimely(op, stamp_ms)

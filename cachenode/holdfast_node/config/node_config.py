@@ -96,6 +96,9 @@ class Config:
     advertise: str
     peer_port: int  # to listen on; 0: the default
     advertised_peer_port: int
+    direct: bool
+    direct_port: int  # 0: the default
+    processes: int
     http_address: str
     zone: str
     data_dir: Path
@@ -175,6 +178,9 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         advertise=top["advertise"] or own.address or top["address"],
         peer_port=top["peer_port"] or own.peer_port,
         advertised_peer_port=own.peer_port or top["peer_port"],
+        direct=top["direct"],
+        direct_port=top["direct_port"],
+        processes=top["processes"],
         http_address=top["http_address"] or own.http,
         zone=top["zone"] or own.zone,
         data_dir=Path(top["data_dir"]).expanduser(),

@@ -75,6 +75,26 @@ SETTINGS: tuple[Setting, ...] = (
         65_535,
     ),
     Setting(
+        "direct", bool, True, "Whether to offer the Python SDK the direct path, which is faster than gRPC."
+    ),
+    Setting(
+        "direct_port",
+        int,
+        0,
+        "Port of the direct path, on the host of `address`. Default: the gRPC port + 5000, if it is free.",
+        0,
+        65_535,
+    ),
+    Setting(
+        "processes",
+        int,
+        1,
+        "How many nodes run on this host, each on one core. The further ones join the first, use the ports"
+        " that follow its ports, and keep their data in folders of its data directory.",
+        1,
+        64,
+    ),
+    Setting(
         "advertise",
         str,
         "",
@@ -105,8 +125,8 @@ SETTINGS: tuple[Setting, ...] = (
         "connections_max",
         int,
         100_000,
-        "Maximum number of gRPC connections; fewer if the limit for open files requires it. Further ones are"
-        " closed.",
+        "Maximum number of gRPC connections, and of direct ones; fewer if the limit for open files requires"
+        " it. Further ones are closed.",
         16,
         10_000_000,
     ),

@@ -58,6 +58,8 @@ METRICS: tuple[Described, ...] = (
     ),
     Described("holdfast_call_seconds", "histogram", ("method",), "Duration of unary calls."),
     Described("holdfast_streams", "gauge", (), "Open Cache.Stream calls."),
+    Described("holdfast_direct_streams", "gauge", (), "Those of the open streams that use the direct path."),
+    Described("holdfast_direct_frames", "counter", (), "Those of the frames that came by the direct path."),
     Described("holdfast_watches", "gauge", (), "Open watches."),
     Described("holdfast_in_flight_bytes", "gauge", (), "Bytes of frames that are not fully answered."),
     Described("holdfast_in_flight_operations", "gauge", (), "Operations received that have no result yet."),
@@ -182,6 +184,8 @@ class Traffic:
 
     __slots__ = (
         "calls",
+        "direct_frames",
+        "direct_streams",
         "errors",
         "forwarded",
         "frame_seconds",
@@ -201,6 +205,8 @@ class Traffic:
         self.writes = 0
         self.frames = 0
         self.streams = 0
+        self.direct_frames = 0
+        self.direct_streams = 0
         self.watches = 0
         self.forwarded = 0
         self.in_flight_bytes = 0
@@ -278,7 +284,8 @@ class Metrics(Collector):
         for reason, count in sorted(traffic.errors.items()):
             errors.add_metric([Reason(reason).name], count)
         yield errors
-        for name in ("frames", "streams", "watches", "in_flight_bytes", "in_flight_operations", "forwarded"):
+        of_streams = ("frames", "streams", "direct_frames", "direct_streams")
+        for name in (*of_streams, "watches", "in_flight_bytes", "in_flight_operations", "forwarded"):
             yield _single(f"holdfast_{name}", getattr(traffic, name))
 
     def _histograms(self) -> Iterator[Metric]:

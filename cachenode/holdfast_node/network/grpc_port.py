@@ -28,6 +28,8 @@ STREAMS_MAX = 10_000
 METADATA_BYTES_MAX = 16 * KIB
 RESERVED_FILES = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
+DIRECT_SHARE = 0.25
+"""Of the other file descriptors, for the direct port."""
 AGE_GRACE_MS = 60_000
 GRACE_S = 0.5
 """At shutdown: how long to wait for calls in progress."""
@@ -70,7 +72,7 @@ def server(config: Config, interceptor: Any) -> grpc.aio.Server:
     options = [
         *_OPTIONS,
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
-        ("grpc.max_allowed_incoming_connections", _connections_max(config, files_each=1)),
+        ("grpc.max_allowed_incoming_connections", connections_max(config, _share(config))),
     ]
     if config.tls is not None:
         options.append(("grpc.max_connection_age_ms", config.tls.connection_age_ms))
@@ -78,9 +80,14 @@ def server(config: Config, interceptor: Any) -> grpc.aio.Server:
     return grpc.aio.server(interceptors=(interceptor,), options=options)
 
 
-def _connections_max(config: Config, files_each: int) -> int:
+def _share(config: Config) -> float:
+    return 1 - DIRECT_SHARE if config.direct else 1
+
+
+def connections_max(config: Config, share: float) -> int:
+    """The limit of a port that has this share of the file descriptors for clients."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return min(config.connections_max, max(files - RESERVED_FILES, files // 2) // files_each)
+    return min(config.connections_max, int(max(files - RESERVED_FILES, files // 2) * share))
 
 
 @contextlib.asynccontextmanager
@@ -91,7 +98,7 @@ async def serving(
     async with contextlib.AsyncExitStack() as stack:
         relay = None
         if tls is not None and tls.accepts_plaintext:
-            relay = Relay(_connections_max(config, files_each=3))
+            relay = Relay(connections_max(config, _share(config) / 3))
             stack.push_async_callback(relay.close)
             _add_port(server, f"unix-abstract:{relay.target(is_tls=True)}", tls)
             _add_port(server, f"unix-abstract:{relay.target(is_tls=False)}", None)

@@ -170,8 +170,10 @@ class Routing(Generic[H]):
         """
         if op.key:
             return self.locate(namespace, op.key)
-        if op.range is None:  # a transaction
-            return self.locate_all(namespace, op.keys())
+        if op.range is None:  # a transaction or columns; a shard with the first and the last key has all
+            keys = op.keys()
+            found = self.locate_all(namespace, (keys[0], keys[-1]))
+            return self.locate_all(namespace, keys) if isinstance(found, HoldfastError) else found
         if whole:
             return self.locate_range(namespace, op.range)
         return self.locate(namespace, op.range.start)

@@ -69,6 +69,14 @@ class CacheService:
             self._streams.discard(stream)
             self._served.traffic.streams -= 1
 
+    async def direct_stream(self, context: Any) -> None:
+        """Serves one stream of the direct path."""
+        self._served.traffic.direct_streams += 1
+        try:
+            await self.stream(None, context)
+        finally:
+            self._served.traffic.direct_streams -= 1
+
     def say_goodbye(self) -> None:
         """Announces on every stream that the node is about to shut down."""
         for stream in self._streams:

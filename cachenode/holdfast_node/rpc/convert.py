@@ -130,6 +130,10 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
         problem = error_message(error_of(result))
         results.add(sequence=sequence, error=problem, revision=revision)
         return 128
+    if result.many is not None:
+        revisions, values, ttls = result.many
+        results.add(sequence=sequence, many={"revisions": revisions, "values": values, "ttl_ms": ttls})
+        return 16 * len(revisions) + sum(map(len, values))
     if page is None and txn is None:
         # Puts, gets and similar operations. None and 0 take no bytes on the wire.
         if number or deleted or more:
@@ -235,11 +239,15 @@ def frame_problem(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastE
     if size_bytes > limits.FRAME_BYTES_MAX:
         return invalid("", f"a frame may have {limits.FRAME_BYTES_MAX} bytes, this one has {size_bytes}")
     if len(frame.operations) > limits.FRAME_OPERATIONS_MAX:
-        most = limits.FRAME_OPERATIONS_MAX
-        return invalid("operations", f"may be {most} in one frame, these are {len(frame.operations)}")
+        return too_many_operations(len(frame.operations))
     if frame.timeout_ms > limits.TIMEOUT_MS_MAX:
         return invalid("timeout_ms", f"may be {limits.TIMEOUT_MS_MAX}, is {frame.timeout_ms}")
     return None
+
+
+def too_many_operations(count: int) -> HoldfastError:
+    """Refuses a frame."""
+    return invalid("operations", f"may be {limits.FRAME_OPERATIONS_MAX} in one frame, these are {count}")
 
 
 def session_of(hello: bytes) -> bytes:

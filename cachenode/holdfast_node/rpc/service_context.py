@@ -38,6 +38,7 @@ class ServiceContext:
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
         gate, node_proofs: decide who may do what.
+        direct_address: where clients reach the direct port; empty: it is closed.
     """
 
     cluster_id: str
@@ -53,6 +54,7 @@ class ServiceContext:
     incarnation: int = FIRST_INCARNATION
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
     node_proofs: NodeProofs = field(default_factory=NodeProofs)
+    direct_address: str = ""
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def caller(self, context: Any) -> Caller:

@@ -131,10 +131,10 @@ class LeaderTasks:
             return
         samples = self._samples
         for op in ops:
-            if op.kind == GET:
+            for key in (op.key,) if op.kind == GET else op.many.keys if op.many else ():
                 if len(samples) >= limits.TOUCH_KEYS_MAX:
-                    return
-                samples[op.key] = None
+                    break
+                samples[key] = None
         self._request_turn_at(self._touch_at)
 
     def received(self, data: bytes) -> None:

@@ -348,14 +348,13 @@ class Reads:
         for op in ops:
             result = look(op, hide_at, now_ms)
             results.append(result)
-            # By position, because attributes of named tuples take longer: 2 is `value`, 7 is `page`, whose
-            # first field is `items`; an item's field 1 is its value.
+            # By position, because attributes of named tuples take longer: 2 is `value`.
             value = result[2]
             if value is not None:
                 found += 1
                 bytes_max -= len(value)
-            elif result[7] is not None:
-                bytes_max -= sum([len(item[1]) for item in result[7][0]])
+            else:
+                bytes_max -= _values_bytes(result)
             if bytes_max <= 0:
                 break
         if within and bytes_max < 0:
@@ -364,6 +363,7 @@ class Reads:
         self.hits += found
         if found < len(taken):
             self.misses += sum(1 for op in taken if op.kind == GET) - found
+            self._count_rows(results)
         if taken:
             self._note_reads(taken)
         if self._entry.range.end:
@@ -371,6 +371,13 @@ class Reads:
         if level is Level.SESSION and read.token is not None:
             self._refuse_superseded(taken, read.token, results)
         return results
+
+    def _count_rows(self, results: Results) -> None:
+        for result in results:
+            if isinstance(result, OpResult) and result.many is not None:
+                absent = result.many.revisions.count(0)
+                self.misses += absent
+                self.hits += len(result.many.revisions) - absent
 
     def _hide_at(self, level: Level) -> int | None:
         if self.hide_expired_at is None or level < Level.BOUNDED:
@@ -392,9 +399,9 @@ class Reads:
         if all(known.group <= entry.group for known in token.entries):
             return
         for i, op in enumerate(ops):
-            key = op.key if op.range is None else op.range.start
-            standing = token.standing(position(entry.namespace, key), entry.group, self._group.applied_index)
-            if standing is Standing.SUPERSEDED:
+            keys, index = op.keys() if op.range is None else (op.range.start,), self._group.applied_index
+            standings = [token.standing(position(entry.namespace, key), entry.group, index) for key in keys]
+            if Standing.SUPERSEDED in standings:
                 results[i] = error(Reason.WRONG_SHARD, f"a later group than {entry.group} has served the key")
 
     # ---- refusals ------------------------------------------------------------
@@ -421,6 +428,13 @@ class Reads:
         applied = self._group.applied_index
         message = f"this replica has applied index {applied}; the token requires {needed}"
         return error(Reason.LAGGING, message, applied_index=applied)
+
+
+def _values_bytes(result: OpResult) -> int:
+    """Of a page or of columns."""
+    if result.page is not None:
+        return sum([len(item[1]) for item in result.page.items])
+    return sum(map(len, result.many.values)) if result.many is not None else 0
 
 
 def _call(done: Callable[[Any], None], outcome: object) -> None:

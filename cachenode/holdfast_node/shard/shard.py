@@ -39,7 +39,7 @@ from holdfast_node.cache.encoding.commands import ABORT, SEAL, UNSEAL, UnknownEn
 from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
-from holdfast_node.cache.op import Op
+from holdfast_node.cache.op import Op, row_count
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import SealCommand, Sealed, Target
@@ -296,8 +296,8 @@ class Shard:
         self._reads.read(Level.LINEARIZABLE, 0, False, [], None, deadline, read)
 
     def _count(self, ops: list[Op]) -> None:
-        self.operations += len(ops)
-        self.sampled.append(ops[0].key)
+        self.operations += row_count(ops)
+        self.sampled.append(ops[0].many.keys[0] if ops[0].many else ops[0].key)
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:
         """Proposes a Seal, an Abort or an Unseal. `done` is called once; see `RaftGroup.propose`."""

@@ -34,9 +34,9 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
-from holdfast_node.cache.op import DELETE, TXN, Op
+from holdfast_node.cache.op import DELETE, PUT_MANY, TXN, Op
 from holdfast_node.cache.results import OpResult
-from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -61,7 +61,7 @@ PACK_KEYS_MAX = 128
 # Bytes of an entry's header, and of each run's, in addition to the operations.
 RUN_BYTES = 48
 # Kinds of operations that may touch more than one key.
-_HEAVY = frozenset((DELETE, TXN))
+_HEAVY = frozenset((DELETE, TXN, PUT_MANY))
 
 assert PACK_KEYS_MAX <= limits.ENTRY_KEYS_MAX, "packing keeps the bound of an entry"
 assert QUEUE_BYTES_MAX >= 4 * limits.FRAME_BYTES_MAX, "the queue must hold several of the largest frames"
@@ -77,8 +77,8 @@ class Write:
     """The writes of one frame. `Shard.write` returns it, so that reads of the same frame can wait for it."""
 
     __slots__ = (
-        "_owner", "answered_below", "author", "began", "deadline", "done", "entries_under_way", "op_bytes",
-        "ops", "outcomes", "proposed", "session", "settled", "size", "waiting", "weight",
+        "_owner", "answered_below", "author", "began", "deadline", "done", "entries_under_way", "level",
+        "op_bytes", "ops", "outcomes", "proposed", "session", "settled", "size", "waiting", "weight",
     )  # fmt: skip
 
     def __init__(
@@ -97,7 +97,10 @@ class Write:
         self.size = sum(map(len, op_bytes)) + RUN_BYTES + len(author)
         # The number of keys that applying it may touch. Most frames have single-key operations only, and then
         # this is their count: it saves a call of `weight` for each operation.
-        self.weight = len(ops) if _HEAVY.isdisjoint(op[1] for op in ops) else sum(op.weight() for op in ops)
+        kinds = {op[1] for op in ops}
+        self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(op.weight() for op in ops)
+        # The feature level that its entries need.
+        self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
         self.proposed = 0  # how many operations
         self.entries_under_way = 0  # entries that hold some of them and have no outcome yet
         self.outcomes: Outcomes | None = None  # collected only when the frame is more than one entry
@@ -174,10 +177,9 @@ class Writes:
             self._settle(write, moved, group.applied_index)
         elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
             self._settle(write, self._circuit.refusal(), group.applied_index)
-        elif author and self._shard.state.level < ACCESS_LEVEL:
-            early = error(
-                Reason.BUSY, "the shard is raising its feature level", retry_after_ms=RETRY_AFTER_MS
-            )
+        elif self._shard.state.level < write.level:
+            message = f"the shard has not reached feature level {write.level}: see `holdfast cluster upgrade`"
+            early = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
         elif (
             self.queue_bytes + write.size > QUEUE_BYTES_MAX
@@ -276,7 +278,8 @@ class Writes:
         self._proposed_at[number] = self._clock.monotonic()
         deadline = max(part.write.deadline for part in parts)
         stamp_ms = self._next_stamp_ms()
-        data = encode_batch(stamp_ms, entry.runs, self._entry.units)
+        has_columns = any(part.write.level == COLUMNS_LEVEL for part in parts)
+        data = encode_batch(stamp_ms, entry.runs, self._entry.units, has_columns=has_columns)
         self._group.propose(
             data, entry.context, deadline, lambda outcome: self._proposed(number, parts, outcome)
         )

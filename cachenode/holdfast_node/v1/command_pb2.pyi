@@ -7,7 +7,7 @@ The entries in the log of a shard's group, each in this container:
 
 kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel,
 10 RestoreKeys (level 2). The payload is the message below. The version is 1, except for a Batch: 2 with `units`,
-3 with an `author` (level 2), with or without `units`. Any change of a message's
+3 with an `author` (level 2), 4 with a PutMany (level 3); 3 and 4 may have `units`. Any change of a message's
 meaning, also a new field, needs a feature level and a new version of the container: a replica that does not
 know a kind or version stops instead of guessing.
 """

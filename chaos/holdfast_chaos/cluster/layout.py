@@ -1,7 +1,8 @@
 """The ports, directories and configuration files of the nodes.
 
 Each node has three ports: one of its proxy, which everyone else uses, one for gRPC, and one for HTTP. Peers
-connect `PEERS_ABOVE` the gRPC port, so that port is also reserved, for the node and for its proxy.
+connect `PEERS_ABOVE` the gRPC port, and the direct path is `DIRECT_ABOVE` it. So these ports are also
+reserved, for the node and for its proxy.
 """
 
 from __future__ import annotations
@@ -20,11 +21,12 @@ FROZEN: Final = "frozen"
 """In a cluster's folder: copies of all WALs, from moments at which all nodes were stopped."""
 FIRST_PORT: Final = 12_000
 """Below the range from which kernels choose client ports (from 32 768)."""
-PORTS: Final = 10_000
+PORTS: Final = 5_000
+DIRECT_ABOVE: Final = 5_000
 PEERS_ABOVE: Final = 10_000
 """The distance between a node's gRPC port and its port for peers, also below the kernels' range."""
 
-assert PORTS <= PEERS_ABOVE, "ports for peers never collide with other ports"
+assert PORTS <= DIRECT_ABOVE <= PEERS_ABOVE - PORTS, "the three kinds of ports never collide"
 assert FIRST_PORT + PORTS + PEERS_ABOVE <= 32_768
 
 
@@ -99,12 +101,13 @@ _candidates = itertools.count(os.getpid() * 40)
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports of 127.0.0.1 whose port for peers is free too. Each call returns other ones."""
+    """Free ports of 127.0.0.1 whose other two ports are free too. Each call returns other ones."""
     found: list[int] = []
     while len(found) < count:
         candidate = FIRST_PORT + next(_candidates) % PORTS
-        with socket.socket() as probe, socket.socket() as above:
+        with socket.socket() as probe, socket.socket() as above, socket.socket() as direct:
             try:
+                direct.bind(("127.0.0.1", candidate + DIRECT_ABOVE))
                 probe.bind(("127.0.0.1", candidate))
                 above.bind(("127.0.0.1", candidate + PEERS_ABOVE))
                 found.append(candidate)

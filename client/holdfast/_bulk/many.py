@@ -20,6 +20,7 @@ from typing import Final, TypeVar
 from holdfast._bulk.ranges import Backend
 from holdfast._protocol.argument_types import invalid, wrong_type
 from holdfast._protocol.arguments import key_bytes, value_bytes
+from holdfast._protocol.wire import Kind, size_of
 from holdfast._session.call import WRITE, Answer
 from holdfast._session.retry import is_final
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
@@ -80,7 +81,7 @@ def _with_position(position: int, problem: InvalidError) -> HoldfastError:
 async def run_all(
     backend: Backend,
     namespace: str,
-    operations: Sequence[tuple[bytes, bytes]],
+    operations: Sequence[tuple[bytes, Kind]],
     level: int,
     timeout_s: float,
     result_of: Callable[[Answer], T],
@@ -92,7 +93,7 @@ async def run_all(
     Args:
         backend: executes the operations.
         namespace: of all keys.
-        operations: pairs of key and encoded kind.
+        operations: pairs of key and kind.
         level: of reads, or WRITE.
         timeout_s: for all operations.
         result_of: converts an answer to a result.
@@ -124,21 +125,22 @@ async def run_all(
             ):
                 # Others were answered since: the node is busy with large values.
                 key, kind = operations[len(outcomes)]
-                in_flight[0] = _submit(backend, namespace, key, kind, level, deadline)
+                in_flight[0] = _submit(backend, namespace, key, kind, level, deadline - loop.time())
                 return
             outcomes.append(failure)
             extend_deadline = extend_deadline and is_final(failure.reason)
         in_flight.popleft()
-        in_flight_bytes -= len(operations[len(outcomes) - 1][1])
+        in_flight_bytes -= size_of(operations[len(outcomes) - 1][1])
 
     try:
         for key, kind in operations:
+            size = size_of(kind)
             while len(in_flight) == IN_FLIGHT_MAX or (
-                in_flight and in_flight_bytes + len(kind) > IN_FLIGHT_BYTES_MAX
+                in_flight and in_flight_bytes + size > IN_FLIGHT_BYTES_MAX
             ):
                 await end_first()
-            in_flight.append(_submit(backend, namespace, key, kind, level, deadline))
-            in_flight_bytes += len(kind)
+            in_flight.append(_submit(backend, namespace, key, kind, level, deadline - loop.time()))
+            in_flight_bytes += size
         while in_flight:
             await end_first()
     finally:
@@ -149,17 +151,15 @@ async def run_all(
 
 
 def _submit(
-    backend: Backend, namespace: str, key: bytes, kind: bytes, level: int, deadline: float
+    backend: Backend, namespace: str, key: bytes, kind: Kind, level: int, left: float
 ) -> asyncio.Future[Answer]:
     """Submits an operation. Returns a failed future if it is too late or the client has been closed."""
-    loop = asyncio.get_running_loop()
-    left = deadline - loop.time()
     try:
         if left <= 0:
             raise error(Reason.DEADLINE, "not sent: the timeout for the whole list had passed")
         return backend.submit(namespace, key, key, kind, level, left, paced=True)
     except HoldfastError as failure:
-        failed: asyncio.Future[Answer] = loop.create_future()
+        failed: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         failed.set_exception(failure)
         return failed
 

@@ -106,7 +106,7 @@ class BulkOperations:
         """
         self._home.check()
         lifetime = ttl_in_ms(ttl_ms, ttl, "put.ttl_ms")
-        writes = [(key, wire.unconditional_put(value, lifetime)) for key, value in many.pairs_of(items)]
+        writes = [(key, (value, lifetime)) for key, value in many.pairs_of(items)]
         limit_s = self._timeout(timeout_s)
         return await many.run_all(
             self._backend,
@@ -259,9 +259,11 @@ class BulkOperations:
 def reading(answer: Answer) -> Reading:
     """The result of a read."""
     result, served = answer
+    if type(result) is Reading:
+        return result
     revision = result.revision
     return Reading(result.value if revision else None, revision, result.ttl_ms, served)
 
 
 def _put_result(answer: Answer) -> PutResult:
-    return PutResult(answer[0].revision)
+    return answer[0] if type(answer[0]) is PutResult else PutResult(answer[0].revision)

@@ -47,7 +47,7 @@ class Backend(Protocol):
         namespace: str,
         where: bytes,
         key: bytes,
-        kind: bytes,
+        kind: wire.Kind,
         level: int,
         timeout_s: float,
         *,
@@ -109,7 +109,7 @@ async def delete_atomically(backend: Backend, namespace: str, keys: KeyRange, ti
                 raise
             await progress.wait_for_new_map(refused)
             continue
-        return result.deleted
+        return int(result.deleted)
 
 
 async def delete_in_pages(backend: Backend, namespace: str, keys: KeyRange, timeout_s: float) -> int:
@@ -134,7 +134,7 @@ async def delete_in_pages(backend: Backend, namespace: str, keys: KeyRange, time
                 continue
             progress.cursor = part.end
             if progress.is_done:
-                return deleted
+                return int(deleted)
     except HoldfastError as problem:
         if deleted:
             problem.add_note(f"{deleted} keys were deleted before")

@@ -8,6 +8,7 @@ Nodes must allow keepalive pings at this rate (`grpc.http2.min_recv_ping_interva
 from __future__ import annotations
 
 import re
+import ssl
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
@@ -17,12 +18,11 @@ from grpc import aio
 from holdfast._network.api_token import ApiToken, Metadata
 from holdfast._network.channel_pool import ChannelPool
 from holdfast._network.credentials import Credentials
+from holdfast._network.direct import MESSAGE_BYTES_MAX, OPENING
 from holdfast._protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import types_pb2
-
-MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024  # a frame of 4 MiB and a full page of answers, with room
 
 OPTIONS: Final = (
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -37,6 +37,8 @@ OPTIONS: Final = (
     ("grpc.max_reconnect_backoff_ms", 1_000),
     # Each client has its own connection, so that clients of one process do not share its flow control window.
     ("grpc.use_local_subchannel_pool", 1),
+    # A connection without calls is closed: its stream has moved to the direct path.
+    ("grpc.client_idle_timeout_ms", 5_000),
 )
 
 # What gRPC writes before the cause of a failed connection. The caller names the address.
@@ -44,20 +46,15 @@ _CONNECTING: Final = re.compile(
     r"failed to connect to all addresses; last error: \w+: \S+: (Failed to connect to remote host: )?"
 )
 
-EOF: Final[Any] = aio.EOF  # type: ignore[attr-defined]  # missing in grpc-stubs
-
 
 class BytesStream(Protocol):
-    """A streaming call of grpc.aio whose messages are bytes."""
+    """A streaming call of grpc.aio whose messages are bytes, or a DirectConnection."""
 
     async def read(self) -> Any:
         """The next message, or EOF. Raises AioRpcError."""
 
     async def write(self, data: bytes) -> None:
         """Sends a message. Waits while the peer's flow control window is full. Raises AioRpcError."""
-
-    async def done_writing(self) -> None:
-        """Ends the sending side of the call."""
 
     def cancel(self) -> bool:
         """Ends the call. Reads and writes in progress raise CancelledError."""
@@ -67,8 +64,13 @@ class Channels(ChannelPool):
     """All channels of one session."""
 
     def __init__(
-        self, credentials: Callable[[], Credentials] | None = None, token: ApiToken | None = None
+        self,
+        credentials: Callable[[], Credentials] | None = None,
+        token: ApiToken | None = None,
+        *,
+        direct: bool = True,
     ) -> None:
+        self.may_go_direct = direct
         super().__init__(OPTIONS, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
@@ -85,6 +87,15 @@ class Channels(ChannelPool):
     def open_stream(self, address: str) -> BytesStream:
         """Starts Cache.Stream on the node at `address`. It connects in the background."""
         return self._start(wire.STREAM, address)
+
+    def direct_opening(self, address: str) -> bytes:
+        """The first message on the direct path. It has the token of the stream to `address`."""
+        return OPENING + dict(self._sent[wire.STREAM, address] or ()).get("authorization", "").encode()
+
+    def direct_tls(self, host: str) -> tuple[ssl.SSLContext | None, str | None]:
+        """The context for a direct connection, and the name that the node's certificate must have."""
+        found = self._credentials() if self._credentials else None
+        return (found.client_context, found.server_name or host.rstrip(".")) if found else (None, None)
 
     def open_watch(self, address: str) -> BytesStream:
         """Starts Watch.Watch on the node at `address`."""

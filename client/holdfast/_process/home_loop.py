@@ -73,3 +73,12 @@ class HomeLoop:
 
     def __repr__(self) -> str:
         return f"<HomeLoop {self.loop!r}>"
+
+
+class NoLoop(HomeLoop):
+    """For a client whose coroutines run without an event loop (`_blocking/own_thread.py`)."""
+
+    __slots__ = ()
+
+    def check(self) -> None:
+        """Its owner has made the checks."""

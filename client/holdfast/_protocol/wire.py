@@ -4,8 +4,8 @@ The encoders on the hot path (`operation`, `put`, `get`) write protobuf's wire f
 of 2.9 us for building messages. Invariant: the generated classes parse what they write as the intended
 message; the tests compare both.
 
-An operation is encoded once. `operation` includes the tag and length of field 3 of StreamRequest, which
-repeats, so a frame is its operations joined together, and a retry sends the same bytes.
+`operation` includes the tag and length of field 3 of StreamRequest, which repeats, so a frame is its
+operations joined together. The same arguments always give the same bytes, which a retry relies on.
 
 The messages are documented in proto/holdfast/v1.
 """
@@ -38,6 +38,14 @@ ERROR_METADATA = "holdfast-error-bin"
 TAG_GET, TAG_PUT, TAG_DELETE, TAG_CAS = b"\x42", b"\x4a", b"\x52", b"\x5a"
 TAG_INCREMENT, TAG_TOUCH, TAG_SCAN, TAG_TXN = b"\x62", b"\x6a", b"\x72", b"\x7a"
 
+Kind = bytes | tuple[bytes, int]
+"""What an operation does: Operation.kind, or value and ttl_ms of a put without conditions.
+
+Such a put is encoded when it is sent, because it may become a row of a PutMany.
+"""
+COLUMNS_LEVEL = 3
+"""The feature level of GetMany and PutMany."""
+
 _LAST = [bytes((n,)) for n in range(128)]
 _FIRST = [bytes((n,)) for n in range(128, 256)]
 # The varints below 1 << 14. Joining bytes makes the table in a tenth of the time, at every import.
@@ -60,6 +68,7 @@ def varint(number: int) -> bytes:
 
 PING = StreamRequest(ping=True).SerializeToString()
 """A frame without operations that asks the node for a pong."""
+GOODBYE = StreamResponse(goodbye=True).SerializeToString()
 
 # ---- operations --------------------------------------------------------------------
 
@@ -75,6 +84,36 @@ def operation(sequence: int, key: bytes, not_after: bytes, kind: bytes) -> bytes
         return b"".join((b"\x1a", varint(size), b"\x08", number, b"\x12", length, key, not_after, kind))
     size = 1 + len(number) + len(not_after) + len(kind)
     return b"".join((b"\x1a", varint(size), b"\x08", number, not_after, kind))
+
+
+def encoded(kind: Kind) -> bytes:
+    """Operation.kind."""
+    return kind if isinstance(kind, bytes) else unconditional_put(*kind)
+
+
+def size_of(kind: Kind) -> int:
+    """About how many bytes it takes in a frame."""
+    return len(kind if isinstance(kind, bytes) else kind[0])
+
+
+def get_many(keys: Sequence[bytes], get: bytes) -> bytes:
+    """Operation.get_many. get: Operation.get, which has the same number in GetMany."""
+    return _kind(b"\x82\x01", pb.GetMany(keys=keys).SerializeToString() + get)
+
+
+def put_many(
+    keys: Sequence[bytes], puts: Sequence[Kind], sequences: Sequence[int], not_afters: Sequence[int]
+) -> bytes:
+    """Operation.put_many."""
+    values, ttls = zip(*puts, strict=True)
+    body = pb.PutMany(
+        keys=keys,
+        values=values,
+        sequences=sequences,
+        not_after_ms=not_afters,
+        ttl_ms=ttls if any(ttls) else (),
+    )
+    return _kind(b"\x8a\x01", body.SerializeToString())
 
 
 def not_after(stamp_ms: int) -> bytes:
@@ -103,9 +142,9 @@ def as_linearizable(kind: bytes) -> bytes:
     return b"\x42\x00"
 
 
-def only_reads(kind: bytes) -> bool:
+def only_reads(kind: Kind) -> bool:
     """Whether the operation is a transaction with only get steps, so that it has no effect."""
-    message = OperationMessage.FromString(kind)
+    message = OperationMessage.FromString(encoded(kind))
     steps = (*message.txn.then, *message.txn.otherwise)
     return message.HasField("txn") and all(step.HasField("get") for step in steps)
 

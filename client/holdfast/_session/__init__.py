@@ -2,9 +2,9 @@
 
 How an operation gets from the call to its outcome:
 
-1. `session.py` gives it a sequence number and asks `router.py` for a node: the shard's leader for writes and
+1. `dispatcher.py` numbers it and asks `router.py` for a node: the shard's leader for writes and
    linearizable reads, any replica for other reads.
-2. `stream.py` packs it into a frame with the other operations for that node.
+2. `streams/frames.py` packs it into a frame with the other operations for that node.
 3. If the attempt fails, `retry.py` decides whether and where to try again. `retry_queue.py` holds the
    operation until then, and keeps writes to one key in order.
 4. If a node stops answering, `liveness.py` notices. Reads that another replica can serve are then sent there
@@ -15,5 +15,5 @@ How an operation gets from the call to its outcome:
 Each answer adds to the session token (`holdfast/token.py`). A read at level SESSION carries the token, and
 only a replica that has applied everything in it may answer.
 
-`stream_pool.py` has the session's streams, `map_refresh.py` fetches the shard map.
+`session.py` handles the events of the streams in `streams/`, `map_refresh.py` fetches the shard map.
 """

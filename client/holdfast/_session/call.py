@@ -6,7 +6,7 @@ Session, retry queue and streams pass it to each other and update it.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Any, Final
 
 from holdfast._protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
@@ -15,7 +15,11 @@ from holdfast.types import Level, Outcome, Served
 WRITE: Final = 0  # Call.level of everything that is not a read
 SESSION: Final = int(Level.SESSION)
 
-Answer = tuple[wire.Result, Served]
+Answer = tuple[Any, Served]
+"""A `wire.Result`. For a row of columns it is already the caller's Reading or PutResult."""
+
+
+_start_future = asyncio.Future.__init__  # super() would add a tenth to the cost of a call
 
 
 class Frame:
@@ -32,9 +36,9 @@ class Call(asyncio.Future[Answer]):
     """An operation in progress: the future the caller awaits, and everything needed to send it again."""
 
     __slots__ = (
+        "alone",
         "attempts",
         "deadline",
-        "encoded",
         "frame",
         "group",
         "in_doubt",
@@ -45,6 +49,7 @@ class Call(asyncio.Future[Answer]):
         "level",
         "namespace",
         "node",
+        "not_after",
         "paced",
         "queued_at",
         "redirects",
@@ -62,26 +67,27 @@ class Call(asyncio.Future[Answer]):
         namespace: str,
         where: bytes,
         key: bytes,
-        kind: bytes,
+        kind: wire.Kind,
         level: int,
         started: float,
         deadline: float,
         table: dict[int, Call],
         is_place: bool = False,
     ) -> None:
-        super().__init__(loop=loop)
+        _start_future(self, loop=loop)
         self.sequence = sequence
         self.namespace = namespace
         self.where = where  # routes the call: a key, or a place if is_place
         self.is_place = is_place
         self.paced = False  # part of a list with few calls in flight: never refused because the queue is long
         self.key = key  # Operation.key: empty for scans, ranges and transactions
-        self.kind = kind  # the encoded operation, without key and sequence
+        self.kind = kind
         self.level = level
         self.started = started
         self.deadline = deadline
         self.table = table  # the session's table of unfinished calls that contains this one
-        self.encoded = b""  # encoded at the first attempt; retries send the same bytes
+        self.not_after = 0  # of a write; fixed at its first attempt
+        self.alone = False  # it must not be a row of columns
         self.frame: Frame | None = None  # None: not sent in this attempt
         self.attempts = 0  # failed ones
         self.queued_at = 0.0  # when the current attempt began to wait for a frame
@@ -91,6 +97,11 @@ class Call(asyncio.Future[Answer]):
         self.group = 0  # the group that node was asked for
         self.in_doubt = False  # an attempt may have taken effect
         self.last_failure: HoldfastError | None = None
+
+    def encode(self) -> bytes:
+        """The call as an operation of its own."""
+        tail = b"" if self.level else wire.not_after(self.not_after)
+        return wire.operation(self.sequence, self.key, tail, wire.encoded(self.kind))
 
     def final_outcome(self, failure: HoldfastError) -> Outcome | None:
         """Whether the operation had an effect, if it ends with this failure: refused only if every attempt

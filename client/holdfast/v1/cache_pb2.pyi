@@ -41,11 +41,13 @@ class Operation(_message.Message):
     TOUCH_FIELD_NUMBER: _builtins.int
     SCAN_FIELD_NUMBER: _builtins.int
     TXN_FIELD_NUMBER: _builtins.int
+    GET_MANY_FIELD_NUMBER: _builtins.int
+    PUT_MANY_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Unique within the session and increasing. Required, >= 1."""
     key: _builtins.bytes
-    """The key, 1..1024 bytes. Absent for Scan, Txn and a Delete of a range, which have
-    their own keys.
+    """The key, 1..1024 bytes. Absent for Scan, Txn, GetMany, PutMany and a Delete of a range,
+    which have their own keys.
     """
     not_after_ms: _builtins.int
     """Required for writes, absent for reads: the write must not take effect after this
@@ -67,6 +69,10 @@ class Operation(_message.Message):
     def scan(self) -> Global___Scan: ...
     @_builtins.property
     def txn(self) -> Global___Txn: ...
+    @_builtins.property
+    def get_many(self) -> Global___GetMany: ...
+    @_builtins.property
+    def put_many(self) -> Global___PutMany: ...
     def __init__(
         self,
         *,
@@ -81,16 +87,131 @@ class Operation(_message.Message):
         touch: Global___Touch | None = ...,
         scan: Global___Scan | None = ...,
         txn: Global___Txn | None = ...,
+        get_many: Global___GetMany | None = ...,
+        put_many: Global___PutMany | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "delete", b"delete", "get", b"get", "increment", b"increment", "kind", b"kind", "put", b"put", "scan", b"scan", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "kind", b"kind", "put", b"put", "put_many", b"put_many", "scan", b"scan", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "delete", b"delete", "get", b"get", "increment", b"increment", "key", b"key", "kind", b"kind", "not_after_ms", b"not_after_ms", "put", b"put", "scan", b"scan", "sequence", b"sequence", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "kind", b"kind", "not_after_ms", b"not_after_ms", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___Operation: _TypeAlias = Operation  # noqa: Y015
+
+@_typing.final
+class GetMany(_message.Message):
+    """Reads keys of one shard, at a fraction of the cost of a Get for each. Needs feature level 3."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """1..1000 keys. Each counts as an operation of its frame."""
+
+    @_builtins.property
+    def get(self) -> Global___Get:
+        """How fresh."""
+
+    def __init__(
+        self,
+        *,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        get: Global___Get | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["get", b"get"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["get", b"get", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetMany: _TypeAlias = GetMany  # noqa: Y015
+
+@_typing.final
+class PutMany(_message.Message):
+    """Independent puts without conditions to one shard, as columns of 1..1000 rows. Needs feature level 3. Each row counts
+    as an operation of its frame. Operation.sequence only identifies the answer; Operation.not_after_ms is absent.
+
+    A row may be retried in a PutMany, or as a Put with its sequence and not_after_ms. A write that was sent as a Put
+    and may have taken effect must be retried as a Put.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    SEQUENCES_FIELD_NUMBER: _builtins.int
+    NOT_AFTER_MS_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """As the fields of Operation and Put."""
+
+    @_builtins.property
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def sequences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def not_after_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Empty: no key expires."""
+
+    def __init__(
+        self,
+        *,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        values: _abc.Iterable[_builtins.bytes] | None = ...,
+        sequences: _abc.Iterable[_builtins.int] | None = ...,
+        not_after_ms: _abc.Iterable[_builtins.int] | None = ...,
+        ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "not_after_ms", b"not_after_ms", "sequences", b"sequences", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutMany: _TypeAlias = PutMany  # noqa: Y015
+
+@_typing.final
+class ManyResults(_message.Message):
+    """The result of a GetMany or PutMany, row by row."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISIONS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """PutMany: the revision of each write; 0: it was refused, and a Put of it tells why.
+        GetMany: the revision of each key; 0: it does not exist. The rows end with the value that reaches 1 MiB.
+        """
+
+    @_builtins.property
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """GetMany: as the fields of Result."""
+
+    @_builtins.property
+    def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        revisions: _abc.Iterable[_builtins.int] | None = ...,
+        values: _abc.Iterable[_builtins.bytes] | None = ...,
+        ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revisions", b"revisions", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ManyResults: _TypeAlias = ManyResults  # noqa: Y015
 
 @_typing.final
 class Get(_message.Message):
@@ -674,6 +795,7 @@ class Welcome(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     RESTRICTED_FIELD_NUMBER: _builtins.int
+    DIRECT_ADDRESS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Which cluster this is."""
     node: _builtins.int
@@ -690,6 +812,8 @@ class Welcome(_message.Message):
     """
     restricted: _builtins.bool
     """Maps contain only the namespaces to which the caller has a right."""
+    direct_address: _builtins.str
+    """Where the node serves this stream without gRPC, HOST:PORT (docs/design/direct-path.md). Empty: nowhere."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -710,10 +834,11 @@ class Welcome(_message.Message):
         feature_level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         restricted: _builtins.bool = ...,
+        direct_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -818,6 +943,7 @@ class Result(_message.Message):
     PAGE_FIELD_NUMBER: _builtins.int
     TXN_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
+    MANY_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """The operation's sequence. 0: the operation or the whole frame could not be decoded; see the error."""
     revision: _builtins.int
@@ -850,6 +976,10 @@ class Result(_message.Message):
     def txn(self) -> Global___TxnResult:
         """Txn."""
 
+    @_builtins.property
+    def many(self) -> Global___ManyResults:
+        """GetMany and PutMany."""
+
     def __init__(
         self,
         *,
@@ -865,10 +995,11 @@ class Result(_message.Message):
         page: Global___ScanPage | None = ...,
         txn: Global___TxnResult | None = ...,
         value_text: _builtins.str | None = ...,
+        many: Global___ManyResults | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "error", b"error", "page", b"page", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "error", b"error", "many", b"many", "page", b"page", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "deleted", b"deleted", "error", b"error", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "deleted", b"deleted", "error", b"error", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
     _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015

@@ -6,6 +6,8 @@ encoding/operations.py knows which fields an operation has; limits.py has the nu
 
 from __future__ import annotations
 
+from google.protobuf.message import Message
+from google.protobuf.unknown_fields import UnknownFieldSet
 from holdfast.errors import Reason
 from holdfast.types import Level
 
@@ -69,3 +71,11 @@ def checked_level(prefix: str, level: int, bound_ms: int, or_linearizable: bool)
             prefix + ("bound_ms" if bound_ms else "or_linearizable"), "is for BOUNDED reads only"
         )
     return level or LINEARIZABLE, bound_ms, or_linearizable
+
+
+def check_known(field: str, message: Message) -> None:
+    """Refuses a message with unknown fields."""
+    fields = UnknownFieldSet(message)
+    if len(fields):
+        numbers = sorted({fields[i].field_number for i in range(len(fields))})
+        raise DecodeError(field, f"has unknown fields: {', '.join(map(str, numbers))}")

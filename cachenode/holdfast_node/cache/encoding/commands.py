@@ -25,15 +25,15 @@ from holdfast_node import feature_levels, limits
 from holdfast_node.cache.encoding.bounds import (
     DecodeError,
 )
+from holdfast_node.cache.encoding.columns import decode_plain_puts
 from holdfast_node.cache.encoding.operations import (
-    PlainPuts,
     decode_each,
     decode_operations,
-    decode_plain_puts,
 )
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import (
     INT64_MAX,
+    Columns,
     Op,
 )
 from holdfast_node.cache.policy import Eviction, Policy
@@ -49,6 +49,8 @@ VERSION = 1
 PLACED_VERSION = 2
 # The version of a BATCH in which a run has an author.
 AUTHORED_VERSION = 3
+# The version of a BATCH with a PutMany.
+COLUMNS_VERSION = 4
 _CONTAINER = struct.Struct("<BBQ")
 
 
@@ -108,7 +110,9 @@ class Entry(NamedTuple):
 # ---- entries -----------------------------------------------------------------------------------------
 
 
-def encode_batch(stamp_ms: int, runs: Iterable[Run], units: Units | None = None) -> bytes:
+def encode_batch(
+    stamp_ms: int, runs: Iterable[Run], units: Units | None = None, *, has_columns: bool = False
+) -> bytes:
     """An entry of client operations, as they were received. units: those of a hashed namespace."""
     batch = stored.Batch()
     add = batch.runs.add
@@ -119,7 +123,10 @@ def encode_batch(stamp_ms: int, runs: Iterable[Run], units: Units | None = None)
             run.author, version = author, AUTHORED_VERSION
     if units is not None:
         batch.units.CopyFrom(units_message(units))
-    return _CONTAINER.pack(BATCH, version, stamp_ms) + batch.SerializeToString()
+    return (
+        _CONTAINER.pack(BATCH, COLUMNS_VERSION if has_columns else version, stamp_ms)
+        + batch.SerializeToString()
+    )
 
 
 def encode_restored(stamp_ms: int, keys: RestoredKeys) -> bytes:
@@ -336,6 +343,7 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (RAISE_LEVEL, VERSION): _raise_level,
     (BATCH, AUTHORED_VERSION): _authored_batch,
     (RESTORE_KEYS, VERSION): _restore_keys,
+    (BATCH, COLUMNS_VERSION): _authored_batch,
 }
 
 
@@ -357,8 +365,8 @@ def decode_writes(
 
 def read_writes(
     entry: bytes, runs: Sequence[Run], units: Units | None = None
-) -> list[list[Op | DecodeError] | PlainPuts]:
-    """As `decode_writes`, but returns a session's run of plain puts as PlainPuts."""
+) -> list[list[Op | DecodeError] | Columns]:
+    """As `decode_writes`, but returns a session's run of plain puts as Columns."""
     readable = _readable(entry)
     if readable is None:
         return [*decode_writes(entry, runs, units)]

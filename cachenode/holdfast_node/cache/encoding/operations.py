@@ -6,8 +6,8 @@ no later code validates it.
 Keys become places here: clients name keys, and everything behind this module works on places. `units` are
 those of a hashed namespace; None: the namespace is not hashed.
 
-Most operations are plain puts and gets. Shorter ways for them avoid most of the checks: `decode_plain_puts`
-for a whole run, `_plain` for one operation. Tests check that all ways give the same result.
+Most operations are plain puts and gets. Shorter ways for them avoid most of the checks: columns.py
+for many, `_plain` for one operation. Tests check that all ways give the same result.
 
 Invariant: the result is an `Op` or a `DecodeError`, whatever the bytes are.
 commands.py decodes the entry around operations; node/shard_routing.py finds the shard of a key.
@@ -17,12 +17,9 @@ Source: proto/holdfast/v1/cache.proto for every bound.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable
 
 from google.protobuf.message import DecodeError as WireError
-from google.protobuf.message import Message
-from google.protobuf.unknown_fields import UnknownFieldSet
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
 from holdfast.units import EVERYWHERE, Units
@@ -33,11 +30,13 @@ from holdfast_node.cache.encoding.bounds import (
     LINEARIZABLE,
     PLAIN_LEVELS,
     DecodeError,
+    check_known,
     checked_level,
     checked_ttl,
     checked_value,
     key_problem,
 )
+from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
 from holdfast_node.cache.op import (
     ABSENT,
     COMPARE_AND_SET,
@@ -60,15 +59,13 @@ from holdfast_node.cache.op import (
 )
 
 _parse = pb.Operation.FromString
-# Plain puts and gets are built by position. The constructor fills nineteen defaults, at three times the cost.
+# Plain puts and gets are built by position. The constructor fills all defaults, at three times the cost.
 _new = tuple.__new__
 _AFTER_VALUE = tuple(Op(0, PUT, b""))[6:]
 _BEFORE_LEVEL = tuple(Op(0, GET, b""))[3:10]
 _AFTER_LEVEL = tuple(Op(0, GET, b""))[11:]
 # The encoded tags of two fields of Operation.
 _NOT_AFTER_TAG, _GET_TAG = 0x18, 0x42
-# Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
-_SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
 
 
 def decode_operation(data: bytes, units: Units | None = None) -> Op:
@@ -114,55 +111,6 @@ def decode_each(operations: Iterable[bytes], units: Units | None = None) -> list
         except DecodeError as problem:
             decoded.append(problem)
     return decoded
-
-
-class PlainPuts(NamedTuple):
-    """The puts of a run as columns. `keys` are places."""
-
-    sequences: list[int]
-    keys: list[bytes]
-    not_afters: list[int]
-    checks: list[int]
-    values: list[bytes]
-
-
-def _varint_bytes(number: int) -> int:
-    return (number.bit_length() + 6) // 7
-
-
-def decode_plain_puts(
-    messages: Iterable[pb.Operation], operations: Sequence[bytes], units: Units | None
-) -> PlainPuts | None:
-    """Decodes a run that consists of plain puts; None: the operations must be decoded one by one.
-
-    A plain put has a key, a value, a sequence and a not_after, and no other field. The total length proves
-    that: these fields alone account for all bytes, so there is no other field in any operation, known or
-    unknown.
-    """
-    run = list(messages)  # a protobuf container creates new objects in each iteration
-    if not run:
-        return None
-    sequences, keys = [m.sequence for m in run], [m.key for m in run]
-    not_afters, values = [m.not_after_ms for m in run], [m.put.value for m in run]
-    key_sizes, value_sizes = list(map(len, keys)), list(map(len, values))
-    first, last = min(sequences), max(sequences)
-    soonest, latest = min(not_afters), max(not_afters)
-    numbers_bytes = _varint_bytes(first) + _varint_bytes(soonest)
-    if (
-        not (min(key_sizes) and min(value_sizes) and first and soonest)
-        or max(key_sizes) > _SHORT_KEY_BYTES
-        or max(value_sizes) > _SHORT_VALUE_BYTES
-        or last > limits.SEQUENCE_MAX
-        or latest > INT64_MAX
-        or _varint_bytes(last) != _varint_bytes(first)
-        or _varint_bytes(latest) != _varint_bytes(soonest)
-        or sum(map(len, operations))
-        != sum(key_sizes) + sum(value_sizes) + len(run) * (_PUT_FRAME_BYTES + numbers_bytes)
-    ):
-        return None
-    if units is not None:
-        keys = list(map(units.placed, keys))
-    return PlainPuts(sequences, keys, not_afters, list(map(zlib.crc32, operations)), values)
 
 
 def _plain(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
@@ -220,8 +168,7 @@ def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
     """Decodes the operation in the general way. `message` is the parsed `data`."""
     if len(data) > limits.OPERATION_BYTES_MAX:
         _check_size(data)
-    if len(UnknownFieldSet(message)):
-        raise _unknown("", message)
+    check_known("", message)
     sequence = message.sequence
     if not 1 <= sequence <= limits.SEQUENCE_MAX:
         raise DecodeError("sequence", "is required, at least 1 and below 2^63")
@@ -229,17 +176,6 @@ def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
     if kind is None:
         raise DecodeError("kind", "is required: one of get, put, delete, ...")
     return _DECODERS[kind](sequence, message, data, units)
-
-
-def _unknown(field: str, message: Message) -> DecodeError:
-    fields = UnknownFieldSet(message)
-    numbers = sorted({fields[i].field_number for i in range(len(fields))})
-    return DecodeError(field, f"has unknown fields: {', '.join(map(str, numbers))}")
-
-
-def _known(field: str, message: Message) -> None:
-    if len(UnknownFieldSet(message)):
-        raise _unknown(field, message)
 
 
 def _no_key(name: str, message: pb.Operation) -> None:
@@ -271,7 +207,7 @@ def _range(prefix: str, part: pb.KeyRange, units: Units | None) -> tuple[KeyRang
 
 
 def _places(field: str, part: pb.Places) -> KeyRange:
-    _known(field, part)
+    check_known(field, part)
     for name, place in (("start", part.start), ("end", part.end)):
         # One more than a place: a page may end just after the longest.
         if len(place) > limits.PLACE_BYTES_MAX + 1:
@@ -282,7 +218,7 @@ def _places(field: str, part: pb.Places) -> KeyRange:
 
 
 def _keys(prefix: str, part: pb.KeyRange) -> KeyRange:
-    _known(prefix[:-1], part)
+    check_known(prefix[:-1], part)
     start, end = part.start, part.end
     for name, key in (("prefix", part.prefix), ("start", start), ("end", end)):
         if len(key) > limits.KEY_BYTES_MAX:
@@ -301,7 +237,7 @@ def _decode_get(sequence: int, message: pb.Operation, _: bytes, units: Units | N
     if message.not_after_ms:
         raise DecodeError("not_after_ms", "is for writes only")
     part = message.get
-    _known("get", part)
+    check_known("get", part)
     level, bound_ms, or_linearizable = checked_level("get.", part.level, part.bound_ms, part.or_linearizable)
     return Op(sequence, GET, key, level=level, bound_ms=bound_ms, or_linearizable=or_linearizable)
 
@@ -315,7 +251,7 @@ def _decode_put(sequence: int, message: pb.Operation, data: bytes, units: Units 
 
 
 def _put(prefix: str, part: pb.Put) -> tuple[bytes, int, int, int, bool]:
-    _known(prefix[:-1], part)
+    check_known(prefix[:-1], part)
     value = checked_value(prefix + "value", part.value)
     ttl_ms = checked_ttl(prefix + "ttl_ms", part.ttl_ms)
     if_revision = part.if_revision if part.HasField("if_revision") else NO_REVISION
@@ -346,7 +282,7 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
             if_revision=if_revision, return_previous=return_previous,
         )  # fmt: skip
     _no_key("delete.range", message)
-    _known("delete", part)
+    check_known("delete", part)
     if part.HasField("if_revision"):
         raise DecodeError("delete.if_revision", "is for single keys only")
     if part.return_previous:
@@ -359,7 +295,7 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
 
 
 def _delete(prefix: str, part: pb.Delete) -> tuple[int, bool]:
-    _known(prefix[:-1], part)
+    check_known(prefix[:-1], part)
     if part.HasField("range"):
         raise DecodeError(prefix + "range", "is not allowed in a transaction")
     if part.paged:
@@ -370,7 +306,7 @@ def _delete(prefix: str, part: pb.Delete) -> tuple[int, bool]:
 def _decode_compare_and_set(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
     key, not_after = _write_head(message, units)
     part = message.compare_and_set
-    _known("compare_and_set", part)
+    check_known("compare_and_set", part)
     value = checked_value("compare_and_set.value", part.value)
     ttl_ms = checked_ttl("compare_and_set.ttl_ms", part.ttl_ms)
     return Op(sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision)
@@ -383,7 +319,7 @@ def _decode_increment(sequence: int, message: pb.Operation, data: bytes, units: 
 
 
 def _increment(prefix: str, part: pb.Increment) -> tuple[Sum, int]:
-    _known(prefix[:-1], part)
+    check_known(prefix[:-1], part)
     minimum = part.minimum if part.HasField("minimum") else INT64_MIN
     maximum = part.maximum if part.HasField("maximum") else INT64_MAX
     if minimum > maximum:
@@ -398,7 +334,7 @@ def _decode_touch(sequence: int, message: pb.Operation, data: bytes, units: Unit
 
 
 def _touch(prefix: str, part: pb.Touch) -> int:
-    _known(prefix[:-1], part)
+    check_known(prefix[:-1], part)
     return checked_ttl(prefix + "ttl_ms", part.ttl_ms)
 
 
@@ -407,7 +343,7 @@ def _decode_scan(sequence: int, message: pb.Operation, _: bytes, units: Units | 
     if message.not_after_ms:
         raise DecodeError("not_after_ms", "is for writes only")
     part = message.scan
-    _known("scan", part)
+    check_known("scan", part)
     span, among = _range("scan.range.", part.range, units)
     start = getattr(part, "from")
     longest = limits.KEY_BYTES_MAX if units is None else limits.PLACE_BYTES_MAX
@@ -432,7 +368,7 @@ def _decode_txn(sequence: int, message: pb.Operation, data: bytes, units: Units 
     if len(data) > limits.TXN_BYTES_MAX:
         raise DecodeError("txn", f"may have up to {limits.TXN_BYTES_MAX} bytes; this one has {len(data)}")
     part = message.txn
-    _known("txn", part)
+    check_known("txn", part)
     compares, then, otherwise = part.compares, part.then, part.otherwise
     if len(compares) > limits.TXN_COMPARES_MAX:
         raise DecodeError("txn.compares", f"may be up to {limits.TXN_COMPARES_MAX}, not {len(compares)}")
@@ -457,7 +393,7 @@ def _place(field: str, key: bytes, units: Units | None) -> bytes:
 
 
 def _compare(field: str, compare: pb.Compare, units: Units | None) -> Compare:
-    _known(field, compare)
+    check_known(field, compare)
     key = _place(field + ".key", compare.key, units)
     test = compare.WhichOneof("test")
     if test is None:
@@ -466,14 +402,14 @@ def _compare(field: str, compare: pb.Compare, units: Units | None) -> Compare:
 
 
 def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
-    _known(field, step)
+    check_known(field, step)
     key = _place(field + ".key", step.key, units)
     kind = step.WhichOneof("kind")
     if kind == "put":
         value, ttl_ms, if_revision, presence, return_previous = _put(field + ".put.", step.put)
         return Op(0, PUT, key, 0, 0, value, ttl_ms, if_revision, presence, return_previous)
     if kind == "get":
-        _known(field + ".get", step.get)
+        check_known(field + ".get", step.get)
         if step.get.level or step.get.bound_ms or step.get.or_linearizable:
             raise DecodeError(field + ".get.level", "must be absent in a transaction")
         return Op(0, GET, key)
@@ -497,4 +433,6 @@ _DECODERS: dict[str, Callable[[int, pb.Operation, bytes, Units | None], Op]] = {
     "touch": _decode_touch,
     "scan": _decode_scan,
     "txn": _decode_txn,
+    "get_many": decode_get_many,
+    "put_many": decode_put_many,
 }

@@ -65,6 +65,11 @@ class Buckets:
         """The key's record."""
         return self._buckets[bisect_right(self._starts, key) - 1].records.get(key)
 
+    def get_all(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """The record of each key."""
+        buckets, starts = self._buckets, self._starts
+        return [buckets[bisect_right(starts, key) - 1].records.get(key) for key in keys]
+
     def set(self, key: bytes, record: bytes) -> None:
         """Writes a record."""
         bucket = self._buckets[bisect_right(self._starts, key) - 1]

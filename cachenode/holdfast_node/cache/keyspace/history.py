@@ -255,15 +255,16 @@ class History:
         events = line.events
         before = len(events)
         others = self.closed_events - before if line is not self else 0
-        held = self.byte_count
-        while (
-            events
-            and before - len(events) < left
-            and (len(events) + others > events_max or self.byte_count > bytes_max)
-        ):
-            revision = line.oldest_revision = events[0][2]
-            while events and events[0][2] == revision:
-                self.byte_count -= events.popleft()[5]
+        held = size = self.byte_count
+        # Every write is dropped here once, so the loop uses only local names.
+        count, least, most, revision = before, before - left, events_max - others, -1
+        while count and (((size > bytes_max or count > most) and count > least) or events[0][2] == revision):
+            event = events.popleft()
+            revision = event[2]
+            size -= event[5]
+            count -= 1
+        if count < before:
+            self.byte_count, line.oldest_revision = size, revision
         if line is not self:
             self.closed_events = len(events) + others
             line.byte_count -= held - self.byte_count

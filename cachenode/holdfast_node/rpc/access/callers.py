@@ -25,7 +25,7 @@ from holdfast.types import Outcome
 from holdfast_node.access.gate import ANONYMOUS, LOCAL, NODE, Claim, Gate
 from holdfast_node.access.rights import Grants, KeyRights, keys_of
 from holdfast_node.access.table import NAME
-from holdfast_node.cache.op import KIND_NAMES, Op
+from holdfast_node.cache.op import KIND_NAMES, PUT, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
 SECRET_KEY: Final = "holdfast-node"  # noqa: S105 - the name of the metadata
@@ -170,7 +170,11 @@ class Caller:
             done(outcome, applied_index)
             for at, op in enumerate(ops):
                 result = outcome if isinstance(outcome, HoldfastError) else outcome[at]
-                if not isinstance(result, HoldfastError):
+                if op.many and not isinstance(result, HoldfastError) and result.many:
+                    for key, revision in zip(op.many.keys, result.many.revisions, strict=True):
+                        fields = _described(namespace, Op(0, PUT, key), skip)
+                        record({**fields, "result": "OK" if revision else "REFUSED", "revision": revision})
+                elif not isinstance(result, HoldfastError):
                     name = Reason(result.error).name if result.error else "OK"
                     record({**_described(namespace, op, skip), "result": name, "revision": result.revision})
                 elif result.outcome is Outcome.UNKNOWN:

@@ -20,7 +20,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.op import PUT, TXN, Op
+from holdfast_node.cache.op import PUT, TXN, Op, row_count
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.sessions import value_bytes
 from holdfast_node.rpc import convert
@@ -43,7 +43,7 @@ class Frame:
 
     Attributes:
         left: operations whose results have not been sent.
-        working: operations that have no result yet.
+        working: operations that have no result yet, each row of columns counted as one.
     """
 
     __slots__ = ("began", "left", "size_bytes", "working")
@@ -184,12 +184,12 @@ class Answers:
             answers.level = level  # type: ignore[assignment]
             if age_ms is not None:
                 answers.age_ms = age_ms
-            served.traffic.reads += len(results)
+            served.traffic.reads += row_count(reply.ops[reply.at : reply.at + len(results)])
         elif isinstance(outcome, HoldfastError):
             return self._encode_error(reply, answers, outcome)
         else:
             results = outcome if not reply.owed else _next_results(reply, outcome, room, within, alone)
-            served.traffic.writes += len(results)
+            served.traffic.writes += row_count(reply.ops[reply.at : reply.at + len(results)])
         assert shard is not None, "a result has a shard"
         answers.applied_index = applied_index
         token = answers.token
@@ -203,7 +203,7 @@ class Answers:
         for op in left:
             add(sequence=op.sequence, error=message)
         reply.at = len(reply.ops)
-        self._served.traffic.failed(problem.reason, len(left))
+        self._served.traffic.failed(problem.reason, row_count(left))
         return len(left) * 16 + message.ByteSize() * len(left)
 
     def _encode_results(self, reply: Reply, shard: Shard, answers: pb.Answers, outcome: Outcomes) -> int:

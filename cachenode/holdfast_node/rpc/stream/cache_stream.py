@@ -1,4 +1,4 @@
-"""Serves Cache.Stream for one client. This is the hot path of the product.
+"""Serves Cache.Stream for one client, over gRPC or the direct path. This is the hot path of the product.
 
 Each operation of a frame is decoded once, and its original bytes go into the log. The operations are grouped
 by shard into one write and one read for each level. So all work except decoding and encoding is done once for
@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any
 
-import grpc
+from holdfast._network.direct import EOF, DirectConnection
 from holdfast._shard_messages import map_message
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
@@ -31,7 +31,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
-from holdfast_node.cache.op import GET, SCAN, Op
+from holdfast_node.cache.op import GET, SCAN, Op, row_count
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.access.callers import Caller
 from holdfast_node.rpc.service_context import ServiceContext
@@ -47,7 +47,6 @@ from holdfast_node.v1 import frame_pb2 as private
 # operations it has accepted.
 BUSY_RETRY_MS = 50
 BUSY_RETRY_MS_MAX = 1000
-_EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 _LEVELS = (None, *Level)
 # Cached, because every stream begins with the map.
 _map_message = lru_cache(maxsize=2)(map_message)
@@ -89,6 +88,8 @@ class Part:
         self._seen = len(self.ops)
         if op.kind == GET:
             return op.key in self._keys or any(op.key in span for span in self._spans)
+        if op.many is not None:
+            return bool(self._spans) or not self._keys.isdisjoint(op.many.keys)
         assert op.range is not None, "a scan has a range"
         span = op.range
         return any(key in span for key in self._keys) or any(
@@ -102,6 +103,7 @@ class CacheStream:
     def __init__(self, served: ServiceContext, context: Any) -> None:
         self._served = served
         self._context = context
+        self._is_direct = isinstance(context, DirectConnection)
         self._caller = served.caller(context)
         self._session = b""
         self._open: set[Frame] = set()
@@ -118,7 +120,7 @@ class CacheStream:
         try:
             while True:
                 data = await self._context.read()
-                if data is _EOF:
+                if data is EOF:
                     break
                 self.take(data)
                 while len(self._open) >= limits.FRAMES_IN_FLIGHT_MAX:
@@ -148,6 +150,7 @@ class CacheStream:
         """Handles one frame. Every operation in it will be answered."""
         served = self._served
         served.traffic.frames += 1
+        served.traffic.direct_frames += self._is_direct
         try:
             raw = convert.frame_of(data)
         except HoldfastError as problem:
@@ -164,8 +167,13 @@ class CacheStream:
             # cannot reach a shard of a namespace with other units.
             units = served.routing.hashed_by(raw.namespace or DEFAULT_NAMESPACE)
             ops = convert.operations_of(data, raw, units)
-            frame = self._opened(len(data), len(raw.operations))
-            frame.working = len(raw.operations)
+            valid = [op for op in ops if isinstance(op, Op)]
+            rows = row_count(valid) + len(ops) - len(valid)
+            if rows > limits.FRAME_OPERATIONS_MAX:
+                self._refuse_frame(len(data), raw.operations, convert.too_many_operations(rows))
+                return
+            frame = self._opened(len(data), len(ops))
+            frame.working = rows
             served.traffic.in_flight_operations += frame.working
             self._dispatch(raw, ops, frame)
 
@@ -204,6 +212,7 @@ class CacheStream:
             answers_pings=True,
             feature_level=served.feature_level,
             incarnation=served.incarnation,
+            direct_address=served.direct_address,
         )
 
     def _no_room(self, size_bytes: int, raw: private.RawStreamRequest) -> HoldfastError | None:
@@ -255,6 +264,7 @@ class CacheStream:
                 if not caller.enter(namespace).permit_all(ops, skip):
                     pairs = self._permitted(caller, namespace, pairs, frame)
             except HoldfastError as problem:
+                self._stop_counting(frame, frame.working)
                 self._refuse(frame, convert.sequences_of(raw.operations), problem)
                 return
         for data, op in pairs:
@@ -283,7 +293,7 @@ class CacheStream:
                 try:
                     caller.check(namespace, op, self._served.key_offset(namespace))
                 except HoldfastError as problem:
-                    self._refuse(frame, (op.sequence,), problem)
+                    self._queue(Reply(frame, None, (op,), problem))
                     continue
             yield data, op
 
@@ -295,7 +305,7 @@ class CacheStream:
         else:
             shard = routing.locate_operation(namespace, op, whole=op.kind != SCAN)
         if isinstance(shard, HoldfastError):
-            self._refuse(frame, (op.sequence,), shard)
+            self._queue(Reply(frame, None, (op,), shard))
             return None
         group = shard.entry.group
         part = parts.get(group)
@@ -346,12 +356,12 @@ class CacheStream:
             size = answer_bytes(shard.state, op) if answers_values(op) and shard.is_leader else 0
             if size > limits.ANSWER_BYTES_MAX:
                 problem = convert.invalid("txn", f"cannot be answered: {too_large(size)}")
-                self._refuse(frame, (op.sequence,), problem)
+                self._queue(Reply(frame, None, (op,), problem))
                 continue
             if size and not SHARED.set_aside_for(size):
                 message = f"the node holds {SHARED.set_aside} bytes of results for other writers"
                 busy = error(Reason.BUSY, message, retry_after_ms=self._retry_after_ms())
-                self._refuse(frame, [op.sequence for op in part.ops[at:]], busy)
+                self._queue(Reply(frame, None, part.ops[at:], busy))
                 break
             owed += size
             ops.append(op)
@@ -394,10 +404,13 @@ class CacheStream:
         if self._over:
             SHARED.settle(reply.owed)
             return
-        answered = min(len(reply.ops), reply.frame.working)  # 0: the frame was refused without decoding
-        reply.frame.working -= answered
-        self._served.traffic.in_flight_operations -= answered
+        self._stop_counting(reply.frame, row_count(reply.ops))
         self._answers.add(reply)
+
+    def _stop_counting(self, frame: Frame, operations: int) -> None:
+        answered = min(operations, frame.working)  # 0: the frame was refused without decoding
+        frame.working -= answered
+        self._served.traffic.in_flight_operations -= answered
 
     async def _write(self) -> None:
         """Sends available results, as one response or several."""

@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 
 import holdfast
-from holdfast._network.channels import EOF
+from holdfast._network.direct import EOF
 from holdfast._protocol import wire
 from holdfast.cli.backup.client import BackupClient, as_temporary
 from holdfast.cli.backup.manifest import Image, Manifest, pieces

@@ -7,7 +7,6 @@ from collections import Counter, deque
 from typing import Final
 
 from holdfast._bulk.many import run_all
-from holdfast._protocol import wire
 from holdfast._session.call import WRITE, Answer
 from holdfast._text_files import TextFileError
 from holdfast.cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain
@@ -107,7 +106,7 @@ class Loader:
         return rows
 
     async def _write(self, client: Client, rows: list[Row]) -> None:
-        operations = [(row.key, wire.unconditional_put(row.value, row.ttl_ms or 0)) for row in rows]
+        operations = [(row.key, (row.value, row.ttl_ms or 0)) for row in rows]
         try:
             await run_all(
                 client._backend, client.namespace, operations, WRITE, client.timeout_s, _no_result,

@@ -24,7 +24,8 @@ import grpc.aio
 
 from holdfast._connect import find_credentials, find_token, parse_endpoints
 from holdfast._network.channel_pool import ChannelPool
-from holdfast._network.channels import MESSAGE_BYTES_MAX, refusal_of
+from holdfast._network.channels import refusal_of
+from holdfast._network.direct import MESSAGE_BYTES_MAX
 from holdfast._network.settings import Tls
 from holdfast.cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
 from holdfast.errors import HoldfastError, Reason

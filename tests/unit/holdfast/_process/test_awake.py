@@ -5,7 +5,7 @@ import asyncio
 import holdfast
 import pytest
 from holdfast._process import awake
-from holdfast._session import stream
+from holdfast._session.streams import stream
 
 from tests import counted_time
 from tests.unit.holdfast.scripted_node import ScriptedCluster

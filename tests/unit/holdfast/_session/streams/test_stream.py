@@ -6,9 +6,9 @@ import functools
 import holdfast
 import pytest
 from holdfast import BusyError, Outcome
-from holdfast._session import liveness, stream
-from holdfast._session.liveness import LivenessAction
-from holdfast._session.stream import FRAME_BYTES_MAX
+from holdfast._session.streams import liveness, stream
+from holdfast._session.streams.liveness import LivenessAction
+from holdfast._session.streams.stream import FRAME_BYTES_MAX
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 

@@ -6,6 +6,8 @@ Invariants:
 - The stream ends once, with `StreamListener.on_end`, which receives all calls that are left.
 - At most as many frames are unanswered as the node's welcome allows. Further calls wait, and the next frame
   is larger.
+- The stream begins on gRPC. It moves to the direct path while no frame is unanswered, so frames keep their
+  order.
 
 The writer wakes up one turn of the event loop after the first call was queued, so calls of one turn share a
 frame. A node that stops answering (`liveness.py`) is treated as if it had closed the connection.
@@ -17,13 +19,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
-from holdfast._network.channels import EOF, BytesStream, describe, refusal_of
+from holdfast._network.channels import BytesStream, describe, refusal_of
+from holdfast._network.direct import EOF, DirectConnection
 from holdfast._process import awake, dial_slots
 from holdfast._protocol import wire
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
-from holdfast._session.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._session.streams import frames
+from holdfast._session.streams.direct_dial import DirectDialer, DirectTarget
+from holdfast._session.streams.frames import Rows
+from holdfast._session.streams.listener import StreamListener
+from holdfast._session.streams.liveness import CHECK_INTERVAL_S, PeerLiveness
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served
 
@@ -39,53 +46,35 @@ FRAME_PAUSE_S: Final = 0.005
 PAUSE_SHARE: Final = 0.5
 ANSWER_TIME_WEIGHT: Final = 0.1  # of the newest frame in the average answer time
 WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the rest is for the node
-FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with token and headers below the node's limit of 4 MiB
+FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with keys and token below the node's limit of 4 MiB
 CONNECT_S: Final = 2.0  # to connect; multiplied by PeerLiveness.slack after failures
 # To receive the welcome of a node that has accepted the connection: it is alive, but busy with other clients.
 WELCOME_S: Final = 20.0
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
-
-
-class StreamListener(Protocol):
-    """Receives the events of a stream: the session. All methods run on the event loop and do not block."""
-
-    def on_welcome(self, stream: NodeStream, welcome: Any) -> None:
-        """The node has sent its first message. An exception rejects the node."""
-
-    def on_answers(self, stream: NodeStream, answers: Any) -> Served:
-        """The node has sent answers of one group, with the token, the group's time and its leader."""
-
-    def on_failure(self, call: Call | HedgedRead, stream: NodeStream, failure: HoldfastError) -> None:
-        """The node has answered an operation with an error."""
-
-    def on_response_end(self) -> None:
-        """All answers of a message have been handled."""
-
-    def on_unresponsive(self, stream: NodeStream, reads: list[Call]) -> list[Call]:
-        """The node owes answers and sends none. Returns the reads that are now sent to other nodes too."""
-
-    def on_responsive(self, stream: NodeStream) -> None:
-        """An unresponsive node sends answers again."""
-
-    def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
-        """The node has not sent its welcome for a while. These calls are not sent to it."""
-
-    def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
-        """The node is shutting down. Nothing more may be sent to it, but answers still arrive."""
-
-    def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
-        """The stream has ended."""
-
-    def frame_header(self, with_token: bool) -> tuple[bytes, int]:
-        """The session's token (empty unless requested) and answered_below, for the next frame."""
+# To move to the direct path, a busy stream holds back its frames for at most so long, and so often.
+MOVE_HOLD_S: Final = 0.1
+MOVE_EVERY_S: Final = 2.0
 
 
 class NodeStream:
     """A stream to the node at `address`. Its owner runs `run` as a task and calls `push`."""
 
     def __init__(
-        self, address: str, open_stream: Callable[[str], BytesStream], hello: bytes, listener: StreamListener
+        self,
+        address: str,
+        open_stream: Callable[[str], BytesStream],
+        hello: bytes,
+        listener: StreamListener[NodeStream],
+        dialer: DirectDialer,
     ) -> None:
+        self.is_direct = False
+        self.direct_host = ""  # the IP address that the direct path leads to
+        self.target: DirectTarget | None = None
+        self._dialer = dialer
+        self._dialling: asyncio.Task[None] | None = None
+        self._direct: DirectConnection | None = None  # open, but not in use yet
+        self._direct_since = 0.0
+        self._takes_columns = False
         self.address = address
         self.node = 0  # the expected node, then the one that sent the welcome
         self.ready = False
@@ -98,7 +87,7 @@ class NodeStream:
         too.
         """
         self.backlog: list[Call] = []  # calls that wait for the welcome
-        self.outstanding: dict[int, Call | HedgedRead] = {}
+        self.outstanding: dict[int, Call | HedgedRead | Rows] = {}
         self.ended = asyncio.Event()
         self._open_stream = open_stream
         self._hello = hello
@@ -122,7 +111,7 @@ class NodeStream:
     # ---- sending ----
 
     def push(self, call: Call, now: float) -> None:
-        """Queues a call for the next frame. The stream must be ready and the call encoded.
+        """Queues a call for the next frame. The stream must be ready.
 
         The call fails with BUSY if it would wait here for more than half of its remaining time. The caller
         then learns of the overload early, and the queue has room for calls that can still be answered in
@@ -166,6 +155,8 @@ class NodeStream:
                 if self._pause is not None:
                     self._pause.cancel()
                     self._pause = None
+            if self._direct is not None and not self._in_flight:
+                rpc = self._move(rpc, self._direct)
             frame = self._pack() if self._queues else b""
             if self._must_ping:
                 self._must_ping = False
@@ -180,9 +171,10 @@ class NodeStream:
         only a few are and the last one was sent a moment ago. So a program whose answers arrive one by one
         still sends frames of several operations, and a slow answer delays the others only briefly.
         """
-        if self._must_ping:
+        if self._must_ping or (self._direct and not self._in_flight):
             return True
-        if not self._queues:
+        is_held = self._direct and (self._loop.time() - self._direct_since) % MOVE_EVERY_S < MOVE_HOLD_S
+        if is_held or not self._queues:
             return False
         if self._in_flight == 0:
             return True
@@ -205,7 +197,7 @@ class NodeStream:
         """Packs calls of the namespace that has waited longest, as many as fit into one frame."""
         namespace = next(iter(self._queues))
         queue = self._queues.pop(namespace)
-        parts: list[bytes] = []
+        calls: list[Call] = []
         now = self._loop.time()
         frame, size, deadline, with_token = Frame(0, now), 0, 0.0, False
         outstanding = self.outstanding
@@ -216,19 +208,20 @@ class NodeStream:
                 call.frame = outstanding[call.sequence].frame
                 outstanding[call.sequence] = call
                 continue
-            size += len(call.encoded)
-            if parts and (size > FRAME_BYTES_MAX or len(parts) >= FRAME_OPERATIONS_MAX):
+            kind = call.kind
+            size += len(kind[0] if type(kind) is tuple else kind)
+            if calls and (size > FRAME_BYTES_MAX or len(calls) >= FRAME_OPERATIONS_MAX):
                 self._queues[namespace] = queue[at:]
                 break
             call.frame = frame
-            outstanding[call.sequence] = call
-            parts.append(call.encoded)
+            calls.append(call)
             if call.deadline > deadline:  # noqa: PLR1730 - max() costs more, and this is a hot path
                 deadline = call.deadline
             if call.level == SESSION:
                 with_token = True
-        if not parts:
+        if not calls:
             return b""
+        parts = self._operations(calls, frame)
         frame.unanswered = len(parts)
         if self._in_flight == 0:
             self.liveness.expect_answer(now)
@@ -238,6 +231,47 @@ class NodeStream:
         token, answered_below = self._listener.frame_header(with_token)
         timeout_ms = max(1, int(1000 * (deadline - now)))
         return wire.frame(namespace, parts, token, answered_below, timeout_ms)
+
+    def _operations(self, calls: list[Call], frame: Frame) -> list[bytes]:
+        parts = []
+        may_group = self._takes_columns and len(calls) >= frames.ROWS_MIN
+        for rows in frames.grouped(calls) if may_group else (calls,):
+            if may_group and len(rows) >= frames.ROWS_MIN:
+                sequence = self._listener.next_sequence()
+                self.outstanding[sequence] = Rows(rows, frame)
+                parts.append(frames.columns(sequence, rows))
+                continue
+            for call in rows:
+                self.outstanding[call.sequence] = call
+                parts.append(call.encode())
+        return parts
+
+    # ---- the direct path ----
+
+    def _dial_soon(self) -> None:
+        """Called when a frame is answered, so a stream that is never used opens no second connection."""
+        if (
+            self.target
+            and not (self._dialling or self._direct)
+            and self._dialer.may_dial(self.target, self._loop.time())
+        ):
+            self._dialling = self._loop.create_task(self._dial(self.target))
+
+    async def _dial(self, target: DirectTarget) -> None:
+        self._direct = await self._dialer.dial(target)
+        self._dialling, self._direct_since = None, self._loop.time()
+        self._wake_up()
+
+    def _move(self, rpc: BytesStream, direct: DirectConnection) -> BytesStream:
+        """Returns the connection to use from now on."""
+        self._direct = None
+        if direct.is_lost or self._why or not self.ready:
+            direct.cancel()
+            return rpc
+        self._rpc, self.is_direct, self.direct_host = direct, True, direct.remote[0]
+        self._must_ping |= self.liveness.is_probed  # its pong would come over gRPC
+        rpc.cancel()
+        return direct
 
     # ---- life cycle ----
 
@@ -256,16 +290,15 @@ class NodeStream:
                 return
             self._welcomed(wire.StreamResponse.FromString(first).welcome)
             writer = self._loop.create_task(self._write_frames(rpc))
-            writer.add_done_callback(lambda _: rpc.cancel())  # a failed write ends the reading too
-            await self._read(rpc)
+            writer.add_done_callback(lambda _: self.abandon(""))  # a failed write ends the reading too
+            await self._read_both_paths(rpc)
         except TimeoutError:
             self._why = self._why or ("no connection in time" if self.is_connecting else "no welcome in time")
             self.is_unreachable = True
         except asyncio.CancelledError:
             # `abandon` cancelled the rpc, unless this task itself is being cancelled.
             self._why = self._why or "cancelled"
-            task = asyncio.current_task()
-            if task is not None and task.cancelling():
+            if _is_cancelling():
                 raise
         except Exception as exc:  # noqa: BLE001 - after any failure the calls are sent to other nodes
             self._why = self._why or describe(exc)
@@ -295,23 +328,30 @@ class NodeStream:
         self.node = welcome.node
         self._window = max(1, welcome.frames_in_flight_max)
         self.liveness.can_ping = welcome.answers_pings
+        self._takes_columns = welcome.feature_level >= wire.COLUMNS_LEVEL
+        self.target = self._dialer.target(self.address, self._hello, welcome)
         self.liveness.record_message(self._loop.time(), is_answer=True)  # measures the distance to the node
         self.ready = self.was_welcomed = True
         self._listener.on_welcome(self, welcome)
 
     async def _end(self, writer: asyncio.Task[None] | None) -> None:
         self.ready = False
-        for timer in (self._check_timer, self._pause, self._backlog_timer):
-            if timer is not None:
-                timer.cancel()
-        if self._rpc is not None:
-            self._rpc.cancel()
+        for part in (
+            self._check_timer,
+            self._pause,
+            self._backlog_timer,
+            self._dialling,
+            self._direct,
+            self._rpc,
+        ):
+            if part is not None:
+                part.cancel()
         if writer is not None:
             writer.cancel()
-            await asyncio.wait([writer])
+            await asyncio.wait([writer, self._dialling or writer])
             if not writer.cancelled() and (failed := writer.exception()):
                 self._why = self._why or describe(failed)
-        sent = list(self.outstanding.values())
+        sent = self._sent()
         self.outstanding.clear()
         self._listener.on_end(self, self._why or "closed by the node", sent, self._take_unsent())
         self.ended.set()
@@ -322,6 +362,13 @@ class NodeStream:
         if self._rpc is not None:
             self._rpc.cancel()
 
+    def _sent(self) -> list[Call | HedgedRead]:
+        return [
+            c
+            for sent in self.outstanding.values()
+            for c in (sent.calls if isinstance(sent, Rows) else (sent,))
+        ]
+
     def _take_unsent(self) -> list[Call]:
         unsent = self.backlog + [call for queue in self._queues.values() for call in queue]
         self.backlog = []
@@ -329,6 +376,15 @@ class NodeStream:
         return unsent
 
     # ---- receiving ----
+
+    async def _read_both_paths(self, first: BytesStream) -> None:
+        try:
+            await self._read(first)
+        except asyncio.CancelledError:
+            if not self.is_direct or _is_cancelling():
+                raise
+        if self.is_direct and self._rpc is not None:
+            await self._read(self._rpc)
 
     async def _read(self, rpc: BytesStream) -> None:
         while (data := await rpc.read()) is not EOF:
@@ -342,9 +398,11 @@ class NodeStream:
             if response.goodbye:
                 self.ready = False
                 self._listener.on_goodbye(self, self._take_unsent())
+            if self.is_direct and not self.ready and not self.outstanding:
+                return
 
     def _settle(self, response: wire.StreamResponse) -> None:
-        """Passes each answer to its caller. About a third of the SDK's time with 256 concurrent callers."""
+        """Passes each answer to its caller."""
         pop = self.outstanding.pop
         for answers in response.answers:
             served = self._listener.on_answers(self, answers)
@@ -357,7 +415,9 @@ class NodeStream:
                     frame.unanswered -= 1
                     if not frame.unanswered:
                         self._frame_answered(frame)
-                if result.HasField("error"):
+                if isinstance(call, Rows):
+                    self._settle_rows(call, result, served)
+                elif result.HasField("error"):
                     self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
                 else:
                     call.table.pop(call.sequence, None)
@@ -365,12 +425,21 @@ class NodeStream:
                         call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
         self._listener.on_response_end()
 
+    def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
+        if result.HasField("error") and frames.concerns_all_rows(result.error):
+            for call in rows.calls:
+                self._listener.on_failure(call, self, wire.failure(result.error))
+        else:
+            self._listener.on_rows(len(result.many.revisions), rows.settle(result.many, served))
+
     def _frame_answered(self, frame: Frame) -> None:
         took, average = self._loop.time() - frame.packed_at, self._answer_time_s
         self._answer_time_s = took if average is None else average + ANSWER_TIME_WEIGHT * (took - average)
         self._in_flight -= 1
-        if self._queues:
+        if self._queues or self._direct:
             self._wake_up()
+        if not self.is_direct:
+            self._dial_soon()
 
     # ---- liveness ----
 
@@ -403,6 +472,8 @@ class NodeStream:
         if action.ping and self._in_flight < self._window:
             self._must_ping = True
             self._wake_up()
+        if self._direct is not None:
+            self._wake_up()  # frames may have been held back long enough
         if action.hedge and self._in_flight:
             self._hedge_reads()
         self._check_timer = self._loop.call_later(CHECK_INTERVAL_S, self._check_liveness)
@@ -410,12 +481,15 @@ class NodeStream:
     def _hedge_reads(self) -> None:
         """Offers the unanswered reads that any replica may serve to other nodes."""
         self._is_unresponsive = self._has_hedged = True
-        reads = [
-            call for call in self.outstanding.values() if isinstance(call, Call) and call.level >= SESSION
-        ]
+        reads = [call for call in self._sent() if isinstance(call, Call) and call.level >= SESSION]
+        hedged = {}
         for call in self._listener.on_unresponsive(self, reads):
-            self.outstanding[call.sequence] = HedgedRead(call)
-            call.frame = None
+            hedged[call.sequence], call.frame = HedgedRead(call), None
+        for sequence, sent in self.outstanding.items():
+            if isinstance(sent, Rows):
+                sent.calls = [hedged.get(call.sequence, call) for call in sent.calls]
+            elif sequence in hedged:
+                self.outstanding[sequence] = hedged[sequence]
 
     def __repr__(self) -> str:
         state = "ready" if self.ready else self._why or "connecting"
@@ -424,3 +498,8 @@ class NodeStream:
             f"<NodeStream {self.address} node {self.node} {state}, {self._in_flight}/{self._window} frames,"
             f" {len(self.outstanding)} sent, {waiting} waiting>"
         )
+
+
+def _is_cancelling() -> bool:
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast._session.liveness import (
+from holdfast._session.streams.liveness import (
     CHECK_INTERVAL_S,
     HANG_S,
     HEDGE_AFTER_S,

@@ -7,7 +7,7 @@ import holdfast
 import pytest
 from holdfast import Level
 from holdfast._network import channels
-from holdfast._session import stream, stream_pool
+from holdfast._session.streams import stream, stream_pool
 
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster
 
@@ -109,8 +109,8 @@ def test_a_new_node_at_an_old_address_is_recognised():
 
 def test_a_slow_welcome_causes_no_new_connection(monkeypatch):
     """The node has accepted the connection. Starting over would only add load."""
-    monkeypatch.setattr("holdfast._session.stream.CONNECT_S", 0.2)
-    monkeypatch.setattr("holdfast._session.stream.BACKLOG_S", 0.01)
+    monkeypatch.setattr("holdfast._session.streams.stream.CONNECT_S", 0.2)
+    monkeypatch.setattr("holdfast._session.streams.stream.BACKLOG_S", 0.01)
     monkeypatch.setattr(stream_pool, "STAGGER_S", 0.01)
 
     async def run():
@@ -130,7 +130,7 @@ def test_a_slow_welcome_causes_no_new_connection(monkeypatch):
 
 def test_calls_do_not_wait_for_a_slow_welcome(monkeypatch):
     """Another node may lead by now."""
-    monkeypatch.setattr("holdfast._session.stream.BACKLOG_S", 0.02)
+    monkeypatch.setattr("holdfast._session.streams.stream.BACKLOG_S", 0.02)
 
     async def run():
         async with ReshapedCluster(2) as cluster, holdfast.connect(cluster.endpoints[1:]) as client:

@@ -21,9 +21,9 @@ from typing import Any, Final
 
 from holdfast._network.channels import Channels
 from holdfast._session.call import Call
-from holdfast._session.liveness import SLACK_MAX
 from holdfast._session.router import Router
-from holdfast._session.stream import NodeStream
+from holdfast._session.streams.liveness import SLACK_MAX
+from holdfast._session.streams.stream import NodeStream
 
 DEPARTED_GRACE_S: Final = 5.0  # a departed node may return with the next map, and still has calls to answer
 STAGGER_S: Final = 0.25  # between endpoints, while a connection is being made

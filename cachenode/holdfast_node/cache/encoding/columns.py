@@ -1,0 +1,119 @@
+"""Decodes gets and puts as columns: GetMany, PutMany, and runs of single puts without options.
+
+Each check covers a whole column in one call, so a row costs a fraction of a message.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+
+from holdfast.units import Units
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.bounds import (
+    DecodeError,
+    check_known,
+    checked_level,
+    checked_ttl,
+    checked_value,
+    key_problem,
+)
+from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
+
+# Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
+_SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
+
+
+def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
+    """Raises DecodeError."""
+    places, get = _places("get_many", message, message.get_many, units), message.get_many.get
+    check_known("get_many.get", get)
+    level, bound_ms, fallback = checked_level("get_many.get.", get.level, get.bound_ms, get.or_linearizable)
+    return Op(
+        sequence,
+        GET_MANY,
+        b"",
+        level=level,
+        bound_ms=bound_ms,
+        or_linearizable=fallback,
+        many=Columns(places),
+    )
+
+
+def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
+    """Raises DecodeError."""
+    part = message.put_many
+    places = _places("put_many", message, part, units)
+    values, sequences, not_afters, ttls = (
+        part.values[:],
+        part.sequences[:],
+        part.not_after_ms[:],
+        part.ttl_ms[:],
+    )
+    if not len(places) == len(values) == len(sequences) == len(not_afters) == len(ttls or places):
+        raise DecodeError("put_many", f"needs {len(places)} rows in every column, one for each key")
+    checked_value("put_many.values", max(values, key=len))
+    for field, numbers in (("sequences", sequences), ("not_after_ms", not_afters)):
+        if not min(numbers) or max(numbers) > INT64_MAX:
+            raise DecodeError(f"put_many.{field}", "must be at least 1 and below 2^63")
+    for ttl_ms in dict.fromkeys(ttls):
+        checked_ttl("put_many.ttl_ms", ttl_ms)
+    checks = list(map(zlib.crc32, values, map(zlib.crc32, places)))
+    many = Columns(places, sequences, not_afters, checks, values, ttls)
+    return Op(sequence, PUT_MANY, b"", max(not_afters), many=many)
+
+
+def _places(
+    name: str, message: pb.Operation, part: pb.GetMany | pb.PutMany, units: Units | None
+) -> list[bytes]:
+    if message.key or message.not_after_ms:
+        raise DecodeError("key" if message.key else "not_after_ms", f"must be absent with {name}")
+    check_known(name, part)
+    if not 0 < len(part.keys) <= limits.ENTRY_KEYS_MAX:
+        raise DecodeError(f"{name}.keys", f"must be 1 to {limits.ENTRY_KEYS_MAX}, not {len(part.keys)}")
+    keys = part.keys[:]
+    worst = max(keys, key=len) if all(keys) else b""
+    if not 0 < len(worst) <= limits.KEY_BYTES_MAX:
+        raise key_problem(f"{name}.keys", worst)
+    return keys if units is None else list(map(units.placed, keys))
+
+
+def _varint_bytes(number: int) -> int:
+    return (number.bit_length() + 6) // 7
+
+
+def decode_plain_puts(
+    messages: Iterable[pb.Operation], operations: Sequence[bytes], units: Units | None
+) -> Columns | None:
+    """Decodes a run that consists of plain puts; None: the operations must be decoded one by one.
+
+    A plain put has a key, a value, a sequence and a not_after, and no other field. The total length proves
+    that: these fields alone account for all bytes, so there is no other field in any operation, known or
+    unknown.
+    """
+    run = list(messages)  # a protobuf container creates new objects in each iteration
+    if len(run) < 2:  # columns would cost more than they save
+        return None
+    sequences, keys = [m.sequence for m in run], [m.key for m in run]
+    not_afters, values = [m.not_after_ms for m in run], [m.put.value for m in run]
+    key_sizes, value_sizes = list(map(len, keys)), list(map(len, values))
+    first, last = min(sequences), max(sequences)
+    soonest, latest = min(not_afters), max(not_afters)
+    numbers_bytes = _varint_bytes(first) + _varint_bytes(soonest)
+    if (
+        not (min(key_sizes) and min(value_sizes) and first and soonest)
+        or max(key_sizes) > _SHORT_KEY_BYTES
+        or max(value_sizes) > _SHORT_VALUE_BYTES
+        or last > limits.SEQUENCE_MAX
+        or latest > INT64_MAX
+        or _varint_bytes(last) != _varint_bytes(first)
+        or _varint_bytes(latest) != _varint_bytes(soonest)
+        or sum(map(len, operations))
+        != sum(key_sizes) + sum(value_sizes) + len(run) * (_PUT_FRAME_BYTES + numbers_bytes)
+    ):
+        return None
+    if units is not None:
+        keys = list(map(units.placed, keys))
+    return Columns(keys, sequences, not_afters, list(map(zlib.crc32, operations)), values)

@@ -1,0 +1,135 @@
+"""The event loop of a blocking client, in a background thread."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import selectors
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from holdfast._process import fork_guard, green_threads
+from holdfast._process.home_loop import CLOSED
+from holdfast.errors import ClientUnusableError, Reason
+
+T = TypeVar("T")
+
+# The time that the session of a client that was never closed has to end, before its loop stops.
+FORGOTTEN_S: Final = 1.0
+
+
+class _Selector(selectors.DefaultSelector):
+    """Releases a lock while the loop waits."""
+
+    def __init__(self, turn: threading.RLock) -> None:
+        super().__init__()
+        self._turn = turn
+
+    def select(self, timeout: float | None = None) -> Any:
+        self._turn.release()
+        try:
+            return super().select(timeout)
+        finally:
+            self._turn.acquire()
+
+
+class LoopThread:
+    """An event loop in a background thread.
+
+    Invariant: every coroutine given to `run` ends, even if `stop` is called at the same time.
+
+    Attributes:
+        turn: held by the loop except while it waits. A thread that holds it may use the objects of the loop,
+            but must not schedule anything.
+    """
+
+    def __init__(self) -> None:
+        green_threads.check_threads()
+        green_threads.check_waiting()
+        self.birth = fork_guard.OwnerProcess()
+        self.turn = threading.RLock()
+        self._loop = asyncio.SelectorEventLoop(_Selector(self.turn))
+        self._is_stopped = False
+        self._lock = threading.RLock()  # held while work is submitted, so that none is after `stop`
+        self._thread = threading.Thread(target=self._serve, name="holdfast", daemon=True)
+        self._thread.start()
+
+    def _serve(self) -> None:
+        asyncio.set_event_loop(self._loop)
+        with self.turn:
+            try:
+                self._loop.run_forever()
+            finally:
+                self._loop.run_until_complete(_cancel_tasks())
+                self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+                self._loop.close()
+
+    def _wait(self, for_loop: Callable[[], T]) -> T:
+        """A signal handler may use the client while its thread has the turn. The loop then needs it."""
+        try:
+            self.turn.release()
+        except RuntimeError:
+            pass
+        else:
+            try:
+                return self._wait(for_loop)
+            finally:
+                self.turn.acquire()
+        return for_loop()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine on the loop and returns its result."""
+        try:
+            future = self._submit(work)
+        except BaseException:
+            work.close()
+            raise
+        try:
+            return self._wait(future.result)
+        except BaseException:
+            future.cancel()
+            raise
+
+    def _submit(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+        self.birth.check()  # a forked process has neither the loop nor the thread
+        if threading.current_thread() is self._thread:
+            message = (
+                "this call runs on the client's own event loop, which would wait for itself:"
+                " await the client that `run` passes to your function"
+            )
+            raise ClientUnusableError(Reason.STOPPED, message)
+        with self._lock:
+            if self._is_stopped:
+                raise ClientUnusableError(Reason.STOPPED, CLOSED)
+            return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def stop(self) -> None:
+        """Stops the loop and waits for its thread to end."""
+        with self._lock:
+            if not self._is_stopped:
+                self._is_stopped = True
+                self._loop.call_soon_threadsafe(self._loop.stop)
+        self._wait(self._thread.join)
+
+    def stop_soon(self) -> None:
+        """Stops the loop after FORGOTTEN_S, for a client that was garbage-collected without being closed.
+
+        Takes no lock, because the garbage collector may run this at any point.
+        """
+        if not self.birth.is_inherited:
+            with suppress(RuntimeError):  # closed already
+                self._loop.call_soon_threadsafe(self._loop.call_later, FORGOTTEN_S, self._stop_here)
+
+    def _stop_here(self) -> None:
+        self._is_stopped = True
+        self._loop.stop()
+
+
+async def _cancel_tasks() -> None:
+    """Cancels all other tasks of this loop and waits until they have ended."""
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in others:
+        task.cancel()
+    await asyncio.gather(*others, return_exceptions=True)

@@ -1,0 +1,215 @@
+"""Makes the first attempt of a call in the caller's own thread, on a blocking socket of the direct path.
+
+A call through the event loop's thread wakes each of the two threads once, which takes as long as a node needs
+for a read. So a caller that is alone sends its frame and reads the answer itself. The call belongs to the
+session like any other, and after anything but a success the session continues it.
+
+The loop itself never runs in the caller's thread: Ctrl-C could end any of its tasks there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import time
+from typing import Any, Final
+
+from holdfast._blocking.loop_thread import LoopThread
+from holdfast._network import direct
+from holdfast._network.channels import describe
+from holdfast._protocol import wire
+from holdfast._session import retry
+from holdfast._session.call import SESSION, Answer, Call, Frame
+from holdfast._session.session import Session
+from holdfast._session.streams.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._session.streams.stream import NodeStream
+from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
+
+DIAL_S: Final = 0.25  # for each step; over longer distances the hop between threads does not matter
+DIAL_SHARE: Final = 0.1  # of the call's timeout, at most
+DIAL_PAUSE_S: Final = 5.0
+IDLE_S: Final = 0.02  # after this time, the node may have closed the socket
+KIND_BYTES_MAX: Final = 32 << 10  # the kernel takes so much without waiting for the node
+RECEIVE_BYTES: Final = 64 << 10
+
+
+class _Line:
+    """A blocking connection to the node of a stream. Any exception leaves it useless."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket = connection
+        self._buffer = bytearray()
+        self._liveness = PeerLiveness()
+        self._liveness.can_ping = True
+
+    def receive(self) -> bytes:
+        """The next message. Raises OSError; after a TimeoutError it may be called again."""
+        while (message := direct.take_message(self._buffer)) is None:
+            data = self.socket.recv(RECEIVE_BYTES)
+            if not data:
+                raise ConnectionError("closed by the node")
+            self._buffer += data
+        return message
+
+    def is_quiet(self, now: float) -> bool:
+        """Whether nothing has come since the last answer: no goodbye, and not the end."""
+        if now - self._liveness.heard_at < IDLE_S:
+            return True
+        self.socket.setblocking(False)
+        try:
+            self.socket.recv(1)
+        except OSError as problem:
+            self.socket.settimeout(CHECK_INTERVAL_S)
+            return isinstance(problem, BlockingIOError | ssl.SSLWantReadError)
+        return False
+
+    def exchange(self, frame: bytes, call: Call) -> tuple[Any, bool]:
+        """The Answers to a frame, and whether the node has said goodbye. Waits by the rules of a stream."""
+        self.socket.sendall(direct.framed(frame))
+        liveness, is_over, now = self._liveness, False, time.monotonic()
+        liveness.expect_answer(now)
+        liveness.start_checks(now)
+        while True:
+            try:
+                response = wire.StreamResponse.FromString(self.receive())
+            except TimeoutError as problem:
+                if not _is_of_socket(problem):
+                    raise
+                self._check(call)
+                continue
+            liveness.record_message(time.monotonic(), is_answer=not response.pong)
+            is_over |= response.goodbye
+            for answers in response.answers:
+                return answers, is_over
+
+    def _check(self, call: Call) -> None:
+        now = time.monotonic()
+        action = self._liveness.check(now)
+        if action.failure or call.done() or now >= call.deadline or (action.hedge and call.level >= SESSION):
+            raise ConnectionError(action.failure or "no answer in time")
+        if action.ping:
+            self.socket.sendall(direct.framed(wire.PING))
+
+
+def _is_of_socket(problem: BaseException) -> bool:
+    """False for what a signal handler of the program raises, such as the TimeoutError of an alarm."""
+    trace = problem.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    return trace is None or trace.tb_frame.f_globals.get("__name__") in {
+        __name__,
+        direct.__name__,
+        "socket",
+        "ssl",
+    }
+
+
+class OwnThread:
+    """The backend of a `Client` whose coroutines never suspend: `submit` blocks instead."""
+
+    def __init__(self, session: Session, thread: LoopThread) -> None:
+        self._session = session
+        self._thread = thread
+        self._lines: dict[NodeStream, _Line] = {}  # those that are not in use
+        self._dial_at = 0.0
+
+    async def submit(
+        self, namespace: str, where: bytes, key: bytes, kind: wire.Kind, level: int, timeout_s: float
+    ) -> Answer:
+        """See `Session.submit`."""
+        session, prepared = self._session, None
+        try:
+            if timeout_s >= CHECK_INTERVAL_S and wire.size_of(kind) <= KIND_BYTES_MAX:
+                with self._thread.turn:
+                    prepared = session.prepare(namespace, where, key, kind, level, timeout_s)
+                    header = session.frame_header(prepared is not None and level == SESSION)
+                if prepared is not None:
+                    return self._attempt(*prepared, header)
+        finally:
+            if prepared is not None:
+                with self._thread.turn:
+                    prepared[0].table.pop(prepared[0].sequence, None)
+
+        async def on_loop() -> Answer:
+            return await session.submit(namespace, where, key, kind, level, timeout_s)
+
+        return self._thread.run(on_loop())
+
+    def _attempt(self, call: Call, stream: NodeStream, header: tuple[bytes, int]) -> Answer:
+        line, answers, failure, is_over = None, None, None, True
+        try:
+            line = self._line_to(stream, call)
+            if line is not None:
+                call.frame = Frame(1, call.started)
+                timeout_ms = max(1, int(1000 * (call.deadline - time.monotonic())))
+                answers, is_over = line.exchange(
+                    wire.frame(call.namespace, (call.encode(),), *header, timeout_ms), call
+                )
+        except OSError as problem:
+            if not _is_of_socket(problem):
+                raise
+            self._dial_at = time.monotonic() + DIAL_PAUSE_S
+            if line is not None:
+                failure = retry.connection_lost(describe(problem), sent=True, is_write=not call.level)
+        finally:
+            if line is not None and (
+                is_over or self._session.closed or self._lines.setdefault(stream, line) is not line
+            ):
+                line.socket.close()
+        if answers is not None and not (result := answers.results[0]).HasField("error"):
+            with self._thread.turn:
+                if stream.ready and self._session.map.group(answers.token.group) is not None:
+                    return result, self._session.on_answers(stream, answers)
+        try:
+            return self._thread.run(self._continued(call, stream, answers, failure))
+        except ClientUnusableError:
+            closed = error(Reason.STOPPED, "the client was closed")
+            if call.done():
+                call.exception()  # or asyncio would log it
+            raise closed.under(call.final_outcome(closed)) from None
+
+    async def _continued(
+        self, call: Call, stream: NodeStream, answers: Any, failure: HoldfastError | None
+    ) -> Answer:
+        if answers is not None and not call.done():
+            served, result = self._session.on_answers(stream, answers), answers.results[0]
+            if not result.HasField("error"):
+                return result, served
+            failure = wire.failure(result.error, result.revision)
+        self._session.adopt(call, stream, failure)
+        return await call
+
+    def _line_to(self, stream: NodeStream, call: Call) -> _Line | None:
+        """Takes the line to the stream's node, or opens one. Raises OSError."""
+        line, target = self._lines.pop(stream, None), stream.target
+        if line is not None:
+            if line.is_quiet(call.started):
+                return line
+            line.socket.close()
+        # A socket of gevent can only be used in one thread.
+        if target is None or call.started < self._dial_at or socket.socket.__module__ != "socket":
+            return None
+        self.close(only_ended=True)
+        with self._thread.turn:
+            context, name = self._session.channels.direct_tls(target.host)
+        limit_s = min(DIAL_S, DIAL_SHARE * (call.deadline - call.started))
+        with contextlib.ExitStack() as stack:
+            connection = stack.enter_context(
+                socket.create_connection((stream.direct_host, target.port), limit_s)
+            )
+            direct.tune(connection)
+            if context is not None:
+                connection = stack.enter_context(context.wrap_socket(connection, server_hostname=name))
+            connection.sendall(b"".join(map(direct.framed, target.greeting)))
+            line = _Line(connection)
+            target.check(line.receive())
+            connection.settimeout(CHECK_INTERVAL_S)
+            stack.pop_all()
+        return line
+
+    def close(self, *, only_ended: bool = False) -> None:
+        """Closes the lines that are not in use; only_ended: those whose stream has ended."""
+        for stream in list(self._lines):
+            if not (only_ended and stream.ready) and (line := self._lines.pop(stream, None)):
+                line.socket.close()

@@ -1,0 +1,91 @@
+"""Opens the direct path to a node that has sent its welcome over gRPC.
+
+Invariant: a connection is only used if the same node of the same cluster answers on it. Behind a tunnel, the
+address that a node names may lead to another one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from typing import Any, Final, NamedTuple
+
+from holdfast._network.channels import Channels, describe
+from holdfast._network.direct import EOF, DirectConnection
+from holdfast._process import dial_slots
+from holdfast._protocol import wire
+
+log = logging.getLogger("holdfast")
+
+DIAL_S: Final = 5.0
+PAUSE_S_MIN: Final = 1.0  # between two attempts; doubles up to the maximum
+PAUSE_S_MAX: Final = 300.0
+
+
+class DirectTarget(NamedTuple):
+    """Where the direct path of a stream leads. greeting: the first messages; identity: who must answer."""
+
+    host: str
+    port: int
+    greeting: tuple[bytes, bytes]
+    identity: tuple[str, int, int]
+
+    def check(self, first: Any) -> None:
+        """Raises ConnectionError unless this message is the welcome of the node."""
+        if first is EOF:
+            raise ConnectionError("closed before the welcome")
+        if _identity(wire.StreamResponse.FromString(first).welcome) != self.identity:
+            raise ConnectionError("another node answers there")
+
+
+def _identity(welcome: Any) -> tuple[str, int, int]:
+    return welcome.cluster_id, welcome.incarnation, welcome.node
+
+
+class DirectDialer:
+    """The attempts of one session. They become rare if a port is closed, or if its connections break soon."""
+
+    def __init__(self, channels: Channels) -> None:
+        self._channels = channels
+        self._attempts: dict[
+            tuple[str, int], tuple[float, float]
+        ] = {}  # the latest: when, the pause after it
+
+    def target(self, address: str, hello: bytes, welcome: Any) -> DirectTarget | None:
+        """The direct path of the stream to `address`; None: it has none."""
+        host, _, port = welcome.direct_address.rpartition(":")
+        if not (self._channels.may_go_direct and port.isdecimal()) or address.startswith("unix:"):
+            return None
+        greeting = self._channels.direct_opening(address), hello
+        return DirectTarget(host.strip("[]"), int(port), greeting, _identity(welcome))
+
+    def may_dial(self, target: DirectTarget, now: float) -> bool:
+        """Whether the pause after the last attempt is over. If so, the next one begins."""
+        last, pause = self._attempts.get(target[:2], (now, 0.0))
+        if now < last + pause:
+            return False
+        pause = PAUSE_S_MIN if now > last + 8 * pause else min(max(2 * pause, PAUSE_S_MIN), PAUSE_S_MAX)
+        self._attempts[target[:2]] = now, pause * random.uniform(0.8, 1.0)
+        return True
+
+    async def dial(self, target: DirectTarget) -> DirectConnection | None:
+        """A connection after its welcome; None if there is none."""
+        context, name = self._channels.direct_tls(target.host)
+        loop, connection = asyncio.get_running_loop(), None
+        try:
+            async with dial_slots.slots_of(f"{target.host}:{target.port}"), asyncio.timeout(DIAL_S):
+                _, connection = await loop.create_connection(
+                    DirectConnection, target.host, target.port, ssl=context, server_hostname=name
+                )
+                for message in target.greeting:
+                    await connection.write(message)
+                target.check(await connection.read())
+        except BaseException as problem:
+            if connection is not None:
+                connection.cancel()
+            if not isinstance(problem, Exception):
+                raise
+            log.info("no direct path to %s:%d (%s); using gRPC", target.host, target.port, describe(problem))
+            return None
+        return connection

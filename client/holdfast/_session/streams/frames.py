@@ -1,0 +1,104 @@
+"""Packs the calls of a frame into operations. Gets and plain puts for one shard become rows of columns.
+
+Invariants:
+
+- Writes to one shard stay in their order. A get of a key that the frame writes is sent alone, behind the
+  write, so that the other gets need not wait for it.
+- Columns are only a cheaper form. A row that they cannot answer is sent again alone, and has the outcome that
+  it would have had without them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, cast
+
+from holdfast._protocol import wire
+from holdfast._session.call import Call, Frame, HedgedRead
+from holdfast.errors import Reason
+from holdfast.types import Outcome, PutResult, Reading, Served
+
+ROWS_MIN: Final = 4  # fewer are cheaper as operations of their own
+ROW_BYTES_MAX: Final = 4096  # of a value; the rows of a frame then fit into one operation
+
+# These refusals of columns may concern only some of the rows.
+_OF_SOME_ROWS: Final = frozenset({Reason.CROSS_SHARD, Reason.PERMISSION_DENIED, Reason.INVALID})
+_GET: Final = wire.TAG_GET[0]
+_new: Final = tuple.__new__  # a third of the cost of a named tuple's constructor
+
+
+class Rows:
+    """The calls that were sent as one GetMany or PutMany."""
+
+    __slots__ = ("calls", "frame")
+
+    def __init__(self, calls: Sequence[Call], frame: Frame) -> None:
+        self.calls: list[Call | HedgedRead] = list(calls)
+        self.frame = frame
+
+    def settle(self, many: Any, served: Served) -> list[Call | HedgedRead]:
+        """Ends the calls that ManyResults answers, and returns the others."""
+        calls, revisions = cast("list[Call]", self.calls), many.revisions[:]  # a HedgedRead is always done
+        left = self.calls[len(revisions) :]
+        if calls[0].level:
+            for call, revision, value, ttl_ms in zip(
+                calls, revisions, many.values[:], many.ttl_ms[:], strict=False
+            ):
+                call.table.pop(call.sequence, None)
+                if not call.done():
+                    call.set_result(
+                        (_new(Reading, (value if revision else None, revision, ttl_ms, served)), served)
+                    )
+            return left
+        for call, revision in zip(calls, revisions, strict=False):
+            if not revision:
+                left.append(call)
+                continue
+            call.table.pop(call.sequence, None)
+            if not call.done():
+                call.set_result((_new(PutResult, (revision, None)), served))
+        return left
+
+
+def concerns_all_rows(error: Any) -> bool:
+    """Whether each row would have got this error of its columns."""
+    return bool(error.outcome != Outcome.REFUSED or error.reason not in _OF_SOME_ROWS)
+
+
+def grouped(calls: Sequence[Call]) -> list[list[Call]]:
+    """Divides calls into those that may share an operation, in the order in which to send them."""
+    ordered: list[list[Call]] = []
+    puts: dict[int, list[Call]] = {}  # by group; those that can still take rows
+    gets: dict[tuple[int, wire.Kind], list[Call]] = {}
+    written: set[bytes] = set()
+    for call in calls:
+        kind = call.kind
+        if call.level:
+            if kind[0] != _GET or call.alone or (written and call.key in written):
+                ordered.append([call])
+            elif (rows := gets.get((call.group, kind))) is not None:
+                rows.append(call)
+            else:
+                gets[call.group, kind] = [call]
+            continue
+        written.add(call.key)
+        # A put in doubt may have been recorded in its other form: see PutMany in cache.proto.
+        if type(kind) is not tuple or call.alone or call.in_doubt or len(kind[0]) > ROW_BYTES_MAX:
+            puts.clear()
+            ordered.append([call])
+        elif (rows := puts.get(call.group)) is not None:
+            rows.append(call)
+        else:
+            ordered.append(puts.setdefault(call.group, [call]))
+    return [*ordered, *gets.values()]
+
+
+def columns(sequence: int, calls: Sequence[Call]) -> bytes:
+    """The operation with these rows."""
+    keys = [call.key for call in calls]
+    if calls[0].level:
+        kind = wire.get_many(keys, wire.encoded(calls[0].kind))
+    else:
+        sequences, not_afters = [call.sequence for call in calls], [call.not_after for call in calls]
+        kind = wire.put_many(keys, [call.kind for call in calls], sequences, not_afters)
+    return wire.operation(sequence, b"", b"", kind)
