@@ -48,14 +48,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signal.signal(number, _stop_starting)
     options = _parser().parse_args(arguments)
     # Imported after the handlers are installed, because it takes a large part of a second.
-    from holdfast_node import logs
-    from holdfast_node.config import ConfigError, load
+    from holdfast_node import host, logs
+    from holdfast_node.config import ConfigError, load, processes
     from holdfast_node.server import StartRefusedError
 
-    flags = {name: value for name, value in vars(options).items() if name != "config"}
+    flags = {name: value for name, value in vars(options).items() if name not in ("config", "process")}
     try:
         config = load(options.config, os.environ, flags)
         logs.set_up(config.log_level, config.log_format)
+        if config.processes > 1 or options.process:
+            nodes = processes.of_host(config)
+            if not options.process:
+                return asyncio.run(host.run(config, sys.argv[1:] if arguments is None else arguments))
+            host.end_with_parent()
+            config = nodes[options.process - 1]
         _run(config)
     except (ConfigError, StartRefusedError) as problem:
         print(f"holdfast: {problem}", file=sys.stderr)  # noqa: T201 - the error message of the program
@@ -110,6 +116,8 @@ def _parser() -> argparse.ArgumentParser:
     for name, text in _FLAGS.items():
         parser.add_argument(f"--{name.replace('_', '-')}", help=text)
     parser.add_argument("--weight", type=int, help="relative share of data and leaders of a joining node")
+    parser.add_argument("--processes", type=int, help="how many nodes run on this host")
+    parser.add_argument("--process", type=int, help=argparse.SUPPRESS)  # which of them this is; see host.py
     parser.add_argument("--insecure", action="store_true", default=None, help="permit plaintext off loopback")
     parser.add_argument("--restore", action="store_true", default=None, help="as --init, for a restore")
     for name in ("ca", "cert", "key"):

@@ -24,7 +24,17 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.bench import echo_row, evidence, idle_row, machine, million_rows, mixed_row, rate_rows, redis_row
+from tests.bench import (
+    blocking_row,
+    echo_row,
+    evidence,
+    idle_row,
+    machine,
+    million_rows,
+    mixed_row,
+    rate_rows,
+    redis_row,
+)
 from tests.bench.bench import Bench, exit_on_sigterm
 from tests.bench.driving import ROOT
 from tests.bench.result import RowResult
@@ -35,6 +45,7 @@ Measuring = Callable[[Bench], RowResult]
 SINGLE: dict[str, Measuring] = {
     **{row: partial(rate_rows.against_etcd, row=row) for row in rate_rows.PAIRINGS},
     "sget-256": rate_rows.sessions,
+    blocking_row.ROW: blocking_row.beside_async,
     echo_row.ROW: echo_row.floor,
     mixed_row.ROW: mixed_row.mixed,
     idle_row.ROW: idle_row.idle,

@@ -1,6 +1,6 @@
 """Idle devices: `python -m tests.bench.connections ADDRESS COUNT`.
 
-Each device has its own connection (a channel with the SDK's options, including keepalive) and an open stream
+Each device has its own connection (on the direct path, unless HOLDFAST_DIRECT is false) and an open stream
 that the node has accepted. Prints `warm` when all are connected, and ends at a line on stdin.
 """
 
@@ -12,9 +12,9 @@ import sys
 
 import uvloop
 from grpc import aio
-from holdfast._network.channels import OPTIONS
-from holdfast._protocol import wire
+from holdfast._network.channels import describe
 
+from tests.bench.frame_stream import FrameStream
 from tests.bench.generator import say, settle, wait_for_start
 
 AT_ONCE = 50
@@ -28,14 +28,11 @@ async def run(address: str, count: int) -> None:
 
     async def connect() -> None:
         async with opening:
-            channel = aio.insecure_channel(address, options=OPTIONS)
-            call = channel.stream_stream(wire.STREAM)()
-            kept.append((channel, call))
+            kept.append(stream := FrameStream(address, lambda *_: None))
             try:
-                await call.write(wire.hello(os.urandom(SESSION_BYTES), "bench device"))
-                await call.read()
-            except aio.AioRpcError as problem:
-                failed.append(f"{problem.code().name}: {problem.details()}")
+                await stream.begin(os.urandom(SESSION_BYTES), "bench device")
+            except (aio.AioRpcError, ConnectionError) as problem:
+                failed.append(describe(problem))
 
     await asyncio.gather(*(connect() for _ in range(count)))
     settle()

@@ -1,7 +1,7 @@
 """A stream to a node that sends whole frames, for generators that must be cheap.
 
 It uses the SDK's encoding (`wire.py`) without its calls: no futures, no retries, no routing. The caller
-manages sequences and answers.
+manages sequences and answers. Like the SDK it moves to the direct path, unless HOLDFAST_DIRECT is false.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from grpc import aio
-from holdfast._network.channels import OPTIONS
+from holdfast._connect import _may_go_direct
+from holdfast._network.channels import Channels
 from holdfast._network.direct import EOF
 from holdfast._protocol import wire
+from holdfast._session.streams.direct_dial import DirectDialer
 
 Take = Callable[[Any, float], None]
 """Receives an Answers message and its time of arrival (perf_counter)."""
@@ -24,19 +25,27 @@ class FrameStream:
     """A stream to one node. After `begin`, run `write` and `read` as tasks."""
 
     def __init__(self, address: str, take: Take) -> None:
-        self._channel = aio.insecure_channel(address, options=OPTIONS)
-        self._call: Any = self._channel.stream_stream(wire.STREAM)()
+        self._address = address
+        self._channel = Channels(direct=_may_go_direct(None))
+        self._call: Any = self._channel.open_stream(address)
         self._frames: asyncio.Queue[bytes] = asyncio.Queue()
         self._take = take
 
     async def begin(self, session: bytes, client: str) -> Any:
         """Opens the session; returns the Welcome message."""
-        await self._call.write(wire.hello(session, client))
-        return wire.StreamResponse.FromString(await self._call.read()).welcome
+        hello, dialer = wire.hello(session, client), DirectDialer(self._channel)
+        await self._call.write(hello)
+        welcome = wire.StreamResponse.FromString(await self._call.read()).welcome
+        if target := dialer.target(self._address, hello, welcome):
+            await self.close()
+            self._call = await dialer.dial(target)
+            if self._call is None:
+                raise ConnectionError(f"no direct path to {welcome.direct_address}")
+        return welcome
 
     @property
     def unsent_frames(self) -> int:
-        """Frames that HTTP/2 has not accepted yet."""
+        """Frames that the connection has not accepted yet."""
         return self._frames.qsize()
 
     def send(self, frame: bytes) -> None:
@@ -57,4 +66,5 @@ class FrameStream:
                 take(answers, now)
 
     async def close(self) -> None:
+        self._call.cancel()
         await self._channel.close()

@@ -2,7 +2,7 @@
 
 Requests arrive in an open loop (see open_loop.py) and travel together. Those that arrive within PACK_S are
 sent as one frame to the leader (linearizable gets and puts) and one to a replica in turn (session gets, with
-the session's token). The frames are encoded with the SDK's functions but sent without its calls, because its
+the session's token). The frames are encoded as the SDK does it, but sent without its calls, because its
 futures would cost more than the cluster, and the row would measure them. It supports only one shard.
 
 It uses the protocol of generator.py on stdin and stdout. Latency counts from the time at which a request was
@@ -17,7 +17,7 @@ import sys
 import time
 from array import array
 from collections.abc import Iterator
-from itertools import cycle
+from itertools import cycle, zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -39,7 +39,7 @@ from tests.bench.traffic import PLAN, drawn
 PACK_S = 0.003
 """How long a gateway collects requests; part of the measured latency."""
 OPERATIONS_MAX = 256
-"""Maximum number of operations in one frame."""
+"""Maximum number of requests in one frame."""
 
 
 class Gateway:
@@ -51,8 +51,9 @@ class Gateway:
         self._encoded = {
             "lget": wire.get(Level.LINEARIZABLE),
             "sget": wire.get(Level.SESSION),
-            "put": wire.plain_put(b"v" * load.value_bytes),
         }
+        self._put = (b"v" * load.value_bytes, 0)
+        self._rows: dict[int, list[int]] = {}  # the sequences in columns, by that of their first row
         self._timeout_ms = int(load.timeout_s * 1000)
         self._session = os.urandom(16)
         self._due = array("d", [0.0])  # by sequence; 0: answered
@@ -89,7 +90,8 @@ class Gateway:
         async for numbers, began in arrivals(rate, seconds, tally, to_the_next_pack):
             room = OUTSTANDING_MAX - self.outstanding
             tally.dropped += max(0, len(numbers) - room)
-            self._send(numbers[:room], began, rate)
+            for first in range(0, len(numbers[:room]), OPERATIONS_MAX):
+                self._send(numbers[:room][first : first + OPERATIONS_MAX], began, rate)
         while self.outstanding:
             self.idle.clear()
             await self.idle.wait()
@@ -97,40 +99,47 @@ class Gateway:
 
     def _send(self, numbers: range, began: float, rate: float) -> None:
         """Sends these requests in frames."""
-        not_after = wire.not_after(int(time.time() * 1000) + self._timeout_ms)
-        ours: list[bytes] = []
-        spread: list[bytes] = []
-        keys, kinds, encoded, due = self._keys, self._kinds, self._encoded, self._due
-        sequence = len(due)
-        for number in numbers:
-            at = number % PLAN
-            kind = kinds[at]
-            operation = wire.operation(sequence, keys[at], not_after if kind == "put" else b"", encoded[kind])
-            (spread if kind == "sget" else ours).append(operation)
-            due.append(began + due_at(number, rate))
-            sequence += 1
+        columns: dict[str, tuple[list[bytes], list[int]]] = {
+            kind: ([], []) for kind in ("lget", "put", "sget")
+        }
+        for sequence, number in enumerate(numbers, len(self._due)):
+            keys, sequences = columns[self._kinds[number % PLAN]]
+            keys.append(self._keys[number % PLAN])
+            sequences.append(sequence)
+            self._due.append(began + due_at(number, rate))
         self.outstanding += len(numbers)
-        self._send_to(self._leader, ours, b"")
-        if spread:
-            self._send_to(next(self._turn), spread, wire.token_bytes(self._token))
+        gets, puts, spread = (self._operation(kind, *rows) for kind, rows in columns.items())
+        self._send_to(self._leader, gets + puts, b"")
+        self._send_to(next(self._turn), spread, wire.token_bytes(self._token))
 
-    def _send_to(self, stream: FrameStream, operations: list[bytes], token: bytes) -> None:
-        for first in range(0, len(operations), OPERATIONS_MAX):
-            part = operations[first : first + OPERATIONS_MAX]
-            stream.send(wire.frame(DEFAULT_NAMESPACE, part, token, self._oldest, self._timeout_ms))
+    def _operation(self, kind: str, keys: list[bytes], sequences: list[int]) -> bytes:
+        if not keys:
+            return b""
+        self._rows[sequences[0]] = sequences
+        if kind == "put":
+            not_after = int(time.time() * 1000) + self._timeout_ms
+            body = wire.put_many(keys, [self._put] * len(keys), sequences, [not_after] * len(keys))
+        else:
+            body = wire.get_many(keys, self._encoded[kind])
+        return wire.operation(sequences[0], b"", b"", body)
+
+    def _send_to(self, stream: FrameStream, operations: bytes, token: bytes) -> None:
+        if operations:
+            stream.send(wire.frame(DEFAULT_NAMESPACE, [operations], token, self._oldest, self._timeout_ms))
 
     def _take(self, answers: Any, now: float) -> None:
         due, taken = self._due, self.tally.samples.append
         for result in answers.results:
-            sequence = result.sequence
-            if result.HasField("error"):
-                self.tally.reasons[Reason(result.error.reason).name] += 1
-            else:
-                taken(now - due[sequence])
-            due[sequence] = 0.0
+            sequences = self._rows.pop(result.sequence)
+            self.outstanding -= len(sequences)
+            for sequence, revision in zip_longest(sequences, result.many.revisions[:]):
+                if revision:  # all keys exist
+                    taken(now - due[sequence])
+                else:
+                    self.tally.reasons[Reason(result.error.reason or Reason.INTERNAL).name] += 1
+                due[sequence] = 0.0
         if answers.HasField("token"):
             self._token.raise_to(wire.token_entry(answers.token))
-        self.outstanding -= len(answers.results)
         while self._oldest < len(due) and not due[self._oldest]:
             self._oldest += 1
         if not self.outstanding:

@@ -18,6 +18,7 @@ from typing import Any
 import holdfast
 import uvloop
 from holdfast._network import channels, direct
+from holdfast._session.streams.direct_dial import DirectDialer, DirectTarget
 
 from tests.bench import percentiles, traffic
 from tests.bench.closed_loop import Tally, closed_loop
@@ -34,7 +35,9 @@ class Counted:
 
     def __init__(self, stream: channels.BytesStream) -> None:
         self._stream = stream
-        self.cancel = stream.cancel
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
 
     async def read(self) -> Any:
         data = await self._stream.read()
@@ -53,6 +56,13 @@ def count_frames() -> None:
     """Counts the frames of every stream that the SDK opens from now on."""
     opened = channels.Channels.open_stream
     channels.Channels.open_stream = lambda self, address: Counted(opened(self, address))
+    dial = DirectDialer.dial
+
+    async def counted(self: DirectDialer, target: DirectTarget) -> Counted | None:
+        connection = await dial(self, target)
+        return connection and Counted(connection)
+
+    DirectDialer.dial = counted
 
 
 async def wait_for_start() -> None:

@@ -1,4 +1,4 @@
-"""The row `redis-256`: Redis for orientation. It has no target: Redis promises less (see redis_side.py)."""
+"""The row `redis-256`: beside Redis, which promises less (see redis_side.py)."""
 
 from __future__ import annotations
 
@@ -40,6 +40,6 @@ def beside(bench: Bench) -> RowResult:
             for what, kind, name in pairs
             if rates[kind]
         ],
-        notes=["for orientation: SET is acknowledged before it is on a disk or a replica; no target"],
+        notes=["for orientation: SET is acknowledged before it is on a disk or a replica"],
         skipped=skipped,
     )

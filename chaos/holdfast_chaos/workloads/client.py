@@ -78,9 +78,14 @@ class WorkloadClient:
         return self._client
 
     async def open(self, token: bytes | None = None) -> None:
-        """Connects. Raises HoldfastError."""
+        """Connects. Every third client stays on gRPC, so each run judges both paths. Raises HoldfastError."""
+        direct = False if self.slot % 3 == 2 else None
         self._client = await self._connect(
-            self._endpoints, timeout_s=self._timeout_s, session=token, name=f"chaos-{self.slot}"
+            self._endpoints,
+            timeout_s=self._timeout_s,
+            session=token,
+            name=f"chaos-{self.slot}",
+            direct=direct,
         )
         self._calls = Calls(self._client, groups_are_fixed=self._groups_are_fixed)
         self._is_open.set()

@@ -66,7 +66,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "role": (role, "Manages roles and their rights."),
     "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
     "scan": (scan, "Lists keys in order, with their values."),
-    "serve": (serve, "Runs one node until SIGTERM or Ctrl-C."),
+    "serve": (serve, "Runs a node, or several, until SIGTERM or Ctrl-C."),
     "shard": (shard, "Lists and changes shards: key ranges and their replicas."),
     "shell": (shell, "Runs commands at a prompt, over one connection."),
     "token": (token, "Manages API tokens."),

@@ -41,6 +41,8 @@ class Replication:
         self._receiving: SnapshotReceiver | None = None
         self._room = SnapshotAdmission(node.store.disk.free_bytes, node.clock.monotonic)
         self._commit_due = False
+        self._announced = 0  # the commit index at the last `commit_rose`
+        self._commit_due_at = 0.0
 
     # ---- leader: entries and commit index ------------------------------------------------------------
 
@@ -91,9 +93,25 @@ class Replication:
 
     def commit_rose(self) -> None:
         """Followers receive the new commit index with the next append, or after COMMIT_DELAY without one."""
+        leadership, before, self._announced = (
+            self._group.leadership,
+            self._announced,
+            self._group.commit_index,
+        )
+        followers = leadership.followers.values() if leadership is not None else ()
+        # If appends have carried the index before, the delay starts again: a steady writer needs no message.
+        if not self._commit_due or all(progress.commit_sent >= before for progress in followers):
+            self._commit_due_at = self._node.clock.monotonic() + COMMIT_DELAY
         if not self._commit_due:
             self._commit_due = True
-            self._node.call_later(COMMIT_DELAY, self.send_commit_to_all)
+            self._node.call_later(COMMIT_DELAY, self._commit_timer_fired)
+
+    def _commit_timer_fired(self) -> None:
+        left = self._commit_due_at - self._node.clock.monotonic()
+        if left > COMMIT_DELAY / 100:
+            self._node.call_later(left, self._commit_timer_fired)
+        else:
+            self.send_commit_to_all()
 
     def send_commit_to_all(self) -> None:
         """Sends the commit index to the followers that no append has brought it to."""

@@ -7,6 +7,8 @@ test can script what a node does with an operation. The network side of the SDK 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import socket
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Self
 
@@ -17,6 +19,7 @@ from grpc import (
     unary_unary_rpc_method_handler,
 )
 from holdfast._fake_store import FakeStore
+from holdfast._network.direct import framed
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard
@@ -28,6 +31,9 @@ CLUSTER = "scripted"
 STAMP_MS = 1_800_000_000_000
 NOT_AFTER_AHEAD_MS_MAX = 600_000
 WRITES = {"put", "delete", "compare_and_set", "increment", "touch", "txn"}
+
+DIRECT_PORTS: dict[str, int] = {}
+"""Of the running nodes, by their gRPC addresses."""
 
 Script = Callable[[pb.Operation], "types_pb2.Error | str | None"]
 
@@ -128,11 +134,41 @@ class ScriptedNode:
         port = self._server.add_insecure_port(self.address or "127.0.0.1:0")
         self.address = f"127.0.0.1:{port}"
         await self._server.start()
+        self._listening = socket.create_server(("127.0.0.1", 0))
+        self._direct: list[tuple[socket.socket, asyncio.Task[None]]] = []
+        self._direct_name = self.address
+        DIRECT_PORTS[self.address] = self._listening.getsockname()[1]
+        asyncio.get_running_loop().add_reader(self._listening, self._accept)
+
+    def _accept(self) -> None:
+        connection, _ = self._listening.accept()
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._direct.append((connection, asyncio.create_task(self._serve_direct(connection))))
+
+    async def _serve_direct(self, connection: socket.socket) -> None:
+        reader, writer = await asyncio.open_connection(sock=connection)
+
+        async def requests() -> AsyncIterator[pb.StreamRequest]:
+            with contextlib.suppress(EOFError, OSError):
+                while True:
+                    size = int.from_bytes(await reader.readexactly(4))
+                    yield pb.StreamRequest.FromString(await reader.readexactly(size))
+
+        with contextlib.closing(writer):
+            async for response in self._stream(requests(), None):
+                writer.write(framed(response.SerializeToString()))
 
     async def stop(self) -> None:
         """Dies: every connection breaks."""
         if self._server is not None:
+            del DIRECT_PORTS[self._direct_name]
+            asyncio.get_running_loop().remove_reader(self._listening)
+            self._listening.close()
+            for _, task in self._direct:
+                task.cancel()
             await self._server.stop(None)
+            for connection, _ in self._direct:
+                connection.close()
             self._server = None
 
     @property

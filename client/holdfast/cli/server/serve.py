@@ -48,6 +48,7 @@ def register(root: click.Group) -> None:
 @click.option(
     "--peer-port", type=click.IntRange(1, 65_535), help="Port for other nodes. Default: gRPC + 10000."
 )
+@click.option("--processes", type=click.IntRange(1, 64), help="Nodes to run, each on one core. Default: 1.")
 @click.option("--tls-ca", metavar="FILE", help="The CAs that sign the certificates of nodes and clients.")
 @click.option("--tls-cert", metavar="FILE", help="Certificate of this node.")
 @click.option("--tls-key", metavar="FILE", help="Its private key.")
@@ -56,8 +57,9 @@ def serve(
     file: Path | None, init: bool, join: str | None, address: str | None, advertise: str | None,
     http: str | None, data: Path | None, zone: str | None, weight: int | None, peer_port: int | None,
     tls_ca: str | None, tls_cert: str | None, tls_key: str | None, insecure: bool, restore: bool,
+    processes: int | None,
 ) -> None:  # fmt: skip
-    """Runs one node until SIGTERM or Ctrl-C.
+    """Runs a node, or several, until SIGTERM or Ctrl-C.
 
     With --config the configuration file lists all nodes and names this one. With --join the cluster assigns
     an id, which is stored in the data directory; an empty directory joins as a new node.
@@ -71,6 +73,7 @@ def serve(
         "--config": file, "--join": join, "--address": address, "--advertise": advertise,
         "--http-address": http, "--data-dir": data, "--zone": zone, "--weight": weight,
         "--peer-port": peer_port, "--tls-ca": tls_ca, "--tls-cert": tls_cert, "--tls-key": tls_key,
+        "--processes": processes,
     }  # fmt: skip
     arguments = [text for name, value in settings.items() if value is not None for text in (name, str(value))]
     flags = {"--init": init, "--restore": restore, "--insecure": insecure}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import product
 
 import pytest
 from holdfast_node.placement import commands as c
@@ -184,3 +185,19 @@ def test_a_paused_balance_transfers_no_leadership():
     world.state.apply(c.SetPlanning(pause=(Policy.BALANCE,)))
 
     assert world.propose().proposals == ()
+
+
+@pytest.mark.parametrize("hosts", [3, 4])
+def test_hosts_of_sixteen_cores_share_the_work_and_no_shard(hosts):
+    """With 14 nodes on each and two shards for each node, as docs/operations/capacity.md advises."""
+    world = grown(hosts, 28 * hosts, 0)
+    for number, (port, host) in enumerate(product(range(7401, 7414), range(1, hosts + 1)), hosts + 1):
+        world.state.apply(c.JoinNode(f"10.0.0.{host}:{port}", 5000 + number))
+        world.nodes[number] = NodeLoad()
+    world.run()
+
+    rows = [world.state.placement, *world.state.shards.values()]
+    assert {len({world.state.nodes[node].host for node in row.replicas}) for row in rows} == {3}
+    replicas = Counter(node for row in rows[1:] for node in row.replicas)
+    leaders = Counter(load.leader for load in world.shards.values())
+    assert (len(replicas), max(replicas.values()), max(leaders.values())) == (14 * hosts, 6, 2)

@@ -1,0 +1,57 @@
+"""The configurations of several nodes on one host, from that of the first (`processes`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from holdfast_node.config.addresses import check_grpc_address, peer_address, split_address
+from holdfast_node.config.node_config import Config
+from holdfast_node.config.problems import ConfigError
+from holdfast_node.limits import DIRECT_PORT_ABOVE
+
+
+def of_host(config: Config) -> list[Config]:
+    """One for each process. Raises ConfigError if their ports overlap."""
+    nodes = [config, *(_further(config, above) for above in range(1, config.processes))]
+    used: set[int] = set()
+    listed = {entry.address for entry in config.nodes}
+    for node in nodes:
+        check_grpc_address("processes", node.address)
+        addresses = (node.address, node.http_address, peer_address(node.address, node.peer_port))
+        ports = [split_address("processes", address)[1] for address in addresses]
+        ports += [node.direct_port or ports[0] + DIRECT_PORT_ABOVE] * node.direct
+        twice = used.intersection(ports) or (ports[:1] if node.join and node.advertise in listed else ())
+        if twice:
+            raise ConfigError(
+                "processes",
+                f"each kind of port needs {config.processes} in a row, so {min(twice)} would be used twice:"
+                " move the ports apart",
+            )
+        used.update(ports)
+    return nodes
+
+
+def _further(first: Config, above: int) -> Config:
+    def moved(address: str) -> str:
+        host, _, port = address.rpartition(":")
+        return f"{host}:{int(port) + above}"
+
+    name, audit = f"process-{above + 1}", first.audit.file
+    folder = first.data_dir / name
+    audit = audit.with_stem(f"{audit.stem}-{name}") if first.audit.always else folder / audit.name
+    return replace(
+        first,
+        node=0,
+        nodes=(),
+        init=False,
+        restore=False,
+        join=first.advertise,
+        data_dir=folder,
+        address=moved(first.address),
+        advertise=moved(first.advertise),
+        http_address=moved(first.http_address),
+        peer_port=first.peer_port and first.peer_port + above,
+        advertised_peer_port=first.advertised_peer_port and first.advertised_peer_port + above,
+        direct_port=first.direct_port and first.direct_port + above,
+        audit=replace(first.audit, file=audit),
+    )

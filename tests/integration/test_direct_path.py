@@ -1,0 +1,216 @@
+"""The direct path and columns between the SDK and real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import signal
+import socket
+import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import holdfast
+import pytest
+from holdfast._network.direct import OPENING, framed
+from holdfast._protocol import wire
+from holdfast.errors import ConditionFailedError, PermissionDeniedError, SomeFailedError, UnauthenticatedError
+from holdfast_chaos.cluster.layout import DIRECT_ABOVE
+from holdfast_node.network.direct_port import DirectPort
+
+from tests.bench import exposition
+from tests.integration.process_cluster import eventually, running, verified
+from tests.integration.secured_cluster import command, secured
+from tests.one_node import config_of, one_node
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("direct"), splits=("m",)) as started:
+        yield started
+
+
+@pytest.fixture
+def client(cluster):
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as connected:
+        yield moved(connected)
+
+
+def moved(client, key="a"):
+    eventually(lambda: client.get(key).served.path == "direct", "the stream moves")
+    return client
+
+
+def metric(cluster, name):
+    return sum(sum(exposition.parsed(n.ask("/metrics")[1])[name].values()) for n in cluster.nodes.values())
+
+
+def dialled(node):
+    return socket.create_connection(("127.0.0.1", int(node.address.rpartition(":")[2]) + DIRECT_ABOVE), 30)
+
+
+def answer_to(connection, data):
+    with contextlib.suppress(ConnectionError, ssl.SSLError), connection:
+        connection.sendall(data)
+        return connection.recv(4096)
+    return b""
+
+
+def test_the_path_can_be_switched_and_shows_in_metrics(cluster, client, monkeypatch):
+    """By the argument and by the variable."""
+    before = metric(cluster, "holdfast_direct_frames_total")
+    for variable, argument in (("", False), ("off", None)):
+        monkeypatch.setenv("HOLDFAST_DIRECT", variable)
+        with holdfast.connect_blocking(cluster.endpoints, direct=argument) as other:
+            assert {other.get("a").served.path for _ in range(200)} == {"grpc"}
+    assert metric(cluster, "holdfast_direct_frames_total") == before
+    moved(client)
+    assert metric(cluster, "holdfast_direct_frames_total") > before
+
+
+def test_no_call_fails_when_the_direct_port_closes(tmp_path, monkeypatch):
+    """Increments under way count once, and the stream goes on over gRPC."""
+    ports, opening = [], DirectPort.open
+    monkeypatch.setattr(DirectPort, "open", lambda port: ports.append(port) or opening(port))
+    config = config_of(tmp_path)
+
+    async def count_until(client, path):
+        for count in itertools.count(1):
+            await client.increment("n")
+            if (await client.get("n")).served.path == path:
+                return count
+        return None
+
+    async def run():
+        async with one_node(config), holdfast.connect(config.address, timeout_s=30) as client:
+            counts = await asyncio.gather(*(count_until(client, "direct") for _ in range(20)))
+            _, *more = await asyncio.gather(
+                ports[0].close(), *(count_until(client, "grpc") for _ in range(20))
+            )
+            assert int((await client.get("n")).value) == sum(counts + more)
+
+    asyncio.run(run())
+
+
+def test_a_single_blocking_caller_needs_no_other_thread(client, monkeypatch):
+    """Its token grows, and its errors are the usual ones."""
+    hops, run = [], client._thread.run
+    monkeypatch.setattr(client._thread, "run", lambda work: hops.append(1) or run(work))
+
+    def needs_no_hop():
+        token = client.token
+        hops.clear()
+        assert client.put("a", "1").revision == client.get("a").revision
+        return not hops and client.token != token
+
+    eventually(needs_no_hop, "calls without a hop")
+    with pytest.raises(ConditionFailedError):
+        client.put("a", "2", if_absent=True)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* never awaited")  # a signal can come before its first step
+@pytest.mark.parametrize("raised", [KeyboardInterrupt, TimeoutError])
+def test_signal_handlers_may_raise_and_may_use_the_client(client, raised):
+    """The exception reaches the caller, and no later call gets the answer of an earlier one."""
+    client.put_many({f"a{n}": str(n) for n in range(7)})
+
+    def handler(*_):
+        assert client.get("a0").value == b"0"
+        raise raised
+
+    def read_until_signal(delay):
+        signal.setitimer(signal.ITIMER_PROF, delay)
+        for n in itertools.cycle(range(7)):
+            assert client.get(f"a{n}").value == b"%d" % n
+
+    before = signal.signal(signal.SIGPROF, handler)
+    try:
+        for turn in range(30):
+            with pytest.raises(raised):
+                read_until_signal(0.005 + turn / 7000)
+    finally:
+        signal.signal(signal.SIGPROF, before)
+
+
+@pytest.mark.parametrize(
+    ("threads", "fault"), [(1, signal.SIGKILL), (1, signal.SIGSTOP), (8, signal.SIGKILL)]
+)
+def test_blocking_increments_count_once_when_the_leader_fails(cluster, client, threads, fault):
+    """A call that its caller has sent is continued by the session."""
+    key, leader, under_way = f"count/{threads}{fault}", cluster.leader(), threading.Event()
+
+    def add(number):
+        if number == 50:
+            under_way.set()
+        return client.increment(key).value
+
+    with ThreadPoolExecutor(threads) as pool:
+        values = pool.map(add, range(400))
+        under_way.wait()
+        leader.signal(fault)
+        assert sorted(values) == list(range(1, 401))
+    leader.kill()
+    cluster.start()
+
+
+def test_columns_span_shards_large_values_and_an_outdated_map(cluster, client):
+    """Every row has its own result, the replicas agree, and nothing stays counted as in flight."""
+    items = {
+        f"{letter}/{n:03}": bytes([n]) * (n * 900 if n % 2 else n) for letter in "bnx" for n in range(100)
+    }
+    command(cluster, "shard split 3 --at t")
+    written = client.put_many(items)
+    *found, absent = client.get_many([*items, "x/absent"])
+
+    assert [(r.value, r.revision) for r in found] == [
+        (v, w.revision) for v, w in zip(items.values(), written, strict=True)
+    ]
+    assert absent.value is None
+    eventually(lambda: not metric(cluster, "holdfast_in_flight_operations"), "nothing in flight")
+    verified(cluster)
+
+
+@pytest.mark.parametrize(
+    "data", [b"GET / HTTP/1.1\r\n\r\n", framed(b"hello"), framed(OPENING) + b"\xff" * 4, b"\x16\x03\x01"]
+)
+def test_other_bytes_close_the_connection(cluster, data):
+    """Without a stack in the log."""
+    assert answer_to(dialled(cluster.nodes[1]), data) == b""
+    assert "Traceback" not in cluster.nodes[1].log()
+
+
+def test_tls_and_rights_are_those_of_grpc(tmp_path):
+    """Tokens and certificates name the user, a denied row spares the others, and old connections end."""
+    greeting = framed(OPENING) + framed(wire.hello(bytes(16), ""))
+    with secured(tmp_path, 1, TLS_CONNECTION_AGE_MS="3000") as cluster:
+        node, token = cluster.nodes[1], cluster.user("ann", "read write -n default --prefix a")
+        context = ssl.create_default_context(cafile=cluster.tls.ca)
+        with_token = framed(OPENING + f"Bearer {token}".encode()) + framed(wire.hello(bytes(16), ""))
+        assert not answer_to(dialled(node), with_token)
+        assert not answer_to(context.wrap_socket(dialled(node), server_hostname="127.0.0.1"), with_token)
+        context.load_cert_chain(cluster.tls.cert, cluster.tls.key)
+        with (
+            context.wrap_socket(dialled(node), server_hostname="127.0.0.1") as old,
+            old.makefile("rb") as file,
+        ):
+            old.sendall(greeting)
+            assert file.read().endswith(framed(wire.GOODBYE))
+        by_certificate = holdfast.connect_blocking(node.address, tls=cluster.certificates.client("ann"))
+        with by_certificate, cluster.connect(token) as by_token:
+            for client in (by_certificate, by_token):
+                with pytest.raises(SomeFailedError) as failed:
+                    moved(client).put_many(dict.fromkeys(["a1", "a2", "b", "a3", "a4"], "v"))
+                assert [isinstance(o, PermissionDeniedError) for o in failed.value.outcomes] == [
+                    0,
+                    0,
+                    1,
+                    0,
+                    0,
+                ]
+                with pytest.raises(SomeFailedError, match="1 of 5"):
+                    client.get_many(["a1", "a2", "b", "a3", "a4"])
+            cluster.run(f"token revoke {token}")
+            cluster.settle()
+            with pytest.raises(UnauthenticatedError):
+                by_token.get("a")
