@@ -6,7 +6,6 @@ caches, as the neighbours of a virtual machine do. A side with more threads does
 
 from __future__ import annotations
 
-import multiprocessing
 import os
 import subprocess
 import sys
@@ -32,11 +31,7 @@ def take(core: int, share: float, parent: int) -> None:
 
 if __name__ == "__main__":
     taken = min(float(sys.argv[1]), 0.9)
-    takers = [
-        multiprocessing.Process(target=take, args=(number, taken, os.getpid()), daemon=True)
-        for number in os.sched_getaffinity(0)
-    ]
-    for taker in takers:
-        taker.start()
+    program = f"from tests.bench.slow import take; take(%d, {taken}, {os.getpid()})"
+    takers = [subprocess.Popen([sys.executable, "-c", program % core]) for core in os.sched_getaffinity(0)]
     status = subprocess.call(sys.argv[2:])
-    sys.exit(status if all(taker.is_alive() for taker in takers) else "the machine was not slowed down")
+    sys.exit(status if all(taker.poll() is None for taker in takers) else "the machine was not slowed down")

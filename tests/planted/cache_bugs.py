@@ -159,8 +159,8 @@ CACHE_BUGS = (
             ),
             Edit(
                 "holdfast_node.shard.leader_tasks",
-                "                samples[op.key] = None\n",
-                "                touch_samples(self._shard.state._space, (op.key,))\n",
+                "                samples[key] = None\n",
+                "                touch_samples(self._shard.state._space, (key,))\n",
             ),
         ),
     ),

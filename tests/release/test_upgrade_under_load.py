@@ -22,7 +22,7 @@ def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path):
     )
 
     assert (proofs.count("runs this checkout"), proofs.count("runs the release")) == (6, 3)
-    assert proofs.count("split by programs of the levels [0, 0, 2]") == 2
-    assert proofs.count("split by programs of the levels [0, 2, 2]") == 1
+    assert proofs.count("split by programs of the levels [0, 0, 3]") == 2
+    assert proofs.count("split by programs of the levels [0, 3, 3]") == 1
     assert proofs.count("snapshots: ") >= 3
     assert proofs.endswith("finalized in all groups")

@@ -29,7 +29,7 @@ ENVIRONMENT = {
     "holdfast/cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
     "holdfast/cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast/cli/context_file.py": "where the contexts of the command line are",
-    "holdfast/_connect.py": "HOLDFAST_ENDPOINTS, if the program gives no endpoints",
+    "holdfast/_connect.py": "HOLDFAST_ENDPOINTS and HOLDFAST_DIRECT, if the program does not say",
     "holdfast/_network/settings.py": "the credentials of a client, if the program gives none",
     "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",
 }
@@ -48,10 +48,12 @@ JUDGED = {
     "tls.ca_file", "tls.cert_file", "tls.key_file", "tls.mode", "tls.node_names", "tls.require_client_cert",
     "tls.connection_age_ms", "restore", "join_token", "auth.open_metrics", "auth.open_health",
     "auth.open_reflection", "audit.file", "audit.when_full", "audit.file_bytes_max", "audit.files_max",
+    "direct", "direct_port", "processes",
 }  # fmt: skip
 FLAGS = {
     "-h", "--help", "--config", "--init", "--restore", "--join", "--address", "--advertise", "--http-address",
     "--data-dir", "--zone", "--weight", "--peer-port", "--insecure", "--tls-ca", "--tls-cert", "--tls-key",
+    "--processes", "--process",
 }  # fmt: skip
 
 

@@ -184,7 +184,7 @@ def test_async_with_is_not_for_a_blocking_client():
 
 def test_a_dropped_client_ends_its_thread(monkeypatch):
     """Also if a watch was held longer than the client. FORGOTTEN_S is the time its session has to end."""
-    monkeypatch.setattr(holdfast.blocking, "FORGOTTEN_S", 0.1)
+    monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0.1)
     with served() as cluster:
         watch = holdfast.connect_blocking(cluster.endpoints).watch(or_snapshot=True)
         assert watch.next() is not None

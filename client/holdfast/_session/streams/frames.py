@@ -10,7 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, cast
 
 from holdfast._protocol import wire
@@ -58,6 +58,11 @@ class Rows:
             if not call.done():
                 call.set_result((_new(PutResult, (revision, None)), served))
         return left
+
+
+def calls_in(sent: Iterable[Call | HedgedRead | Rows]) -> list[Call | HedgedRead]:
+    """The calls of these operations."""
+    return [call for each in sent for call in (each.calls if isinstance(each, Rows) else (each,))]
 
 
 def concerns_all_rows(error: Any) -> bool:

@@ -83,9 +83,7 @@ class NodeStream:
         self.rejection: HoldfastError | None = None  # the node does not know the caller
         self.is_connecting = False  # the node has not accepted the connection yet
         self.is_unreachable = False
-        """The stream ended because the node did not answer. A new stream on this connection would fail
-        too.
-        """
+        """The node did not answer. A new stream on this connection would fail too."""
         self.backlog: list[Call] = []  # calls that wait for the welcome
         self.outstanding: dict[int, Call | HedgedRead | Rows] = {}
         self.ended = asyncio.Event()
@@ -351,7 +349,7 @@ class NodeStream:
             await asyncio.wait([writer, self._dialling or writer])
             if not writer.cancelled() and (failed := writer.exception()):
                 self._why = self._why or describe(failed)
-        sent = self._sent()
+        sent = frames.calls_in(self.outstanding.values())
         self.outstanding.clear()
         self._listener.on_end(self, self._why or "closed by the node", sent, self._take_unsent())
         self.ended.set()
@@ -361,13 +359,6 @@ class NodeStream:
         self._why = self._why or why
         if self._rpc is not None:
             self._rpc.cancel()
-
-    def _sent(self) -> list[Call | HedgedRead]:
-        return [
-            c
-            for sent in self.outstanding.values()
-            for c in (sent.calls if isinstance(sent, Rows) else (sent,))
-        ]
 
     def _take_unsent(self) -> list[Call]:
         unsent = self.backlog + [call for queue in self._queues.values() for call in queue]
@@ -481,7 +472,11 @@ class NodeStream:
     def _hedge_reads(self) -> None:
         """Offers the unanswered reads that any replica may serve to other nodes."""
         self._is_unresponsive = self._has_hedged = True
-        reads = [call for call in self._sent() if isinstance(call, Call) and call.level >= SESSION]
+        reads = [
+            call
+            for call in frames.calls_in(self.outstanding.values())
+            if isinstance(call, Call) and call.level >= SESSION
+        ]
         hedged = {}
         for call in self._listener.on_unresponsive(self, reads):
             hedged[call.sequence], call.frame = HedgedRead(call), None

@@ -15,6 +15,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.placement_pb2_grpc import PlacementStub
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.forward import FORWARDED_KEY, Forwarder
@@ -122,7 +123,9 @@ def test_an_impossible_request_is_refused_by_field(tmp_path: Path) -> None:
             ),
             (stub.SetPlanning(pb.SetPlanningRequest(pause=[99])), Reason.INVALID, "pause"),
             (
-                stub.JoinCluster(pb.JoinClusterRequest(address="nowhere", incarnation=1, program_level=2)),
+                stub.JoinCluster(
+                    pb.JoinClusterRequest(address="nowhere", incarnation=1, program_level=LEVEL_MAX)
+                ),
                 Reason.INVALID,
                 "address",
             ),
@@ -144,14 +147,16 @@ def test_nodes_can_be_added_changed_and_removed(tmp_path: Path) -> None:
         assert len((await stub.ListNodes(pb.ListNodesRequest())).nodes) == 1
         added = (await stub.AddNode(pb.AddNodeRequest(address=address, zone="z"))).node
         joined = await stub.JoinCluster(
-            pb.JoinClusterRequest(address=address, incarnation=5, program_level=2)
+            pb.JoinClusterRequest(address=address, incarnation=5, program_level=LEVEL_MAX)
         )
         assert (joined.cluster_id, joined.node) == ("test", added.id)
         assert [node.id for node in joined.nodes] == [1, added.id]
         assert [replica.node for replica in joined.placement] == [1]
         assert joined.placement_group == 1
         assert joined.map.epoch == (await stub.GetMap(pb.GetMapRequest())).map.epoch
-        again = await stub.JoinCluster(pb.JoinClusterRequest(address=address, incarnation=5, program_level=2))
+        again = await stub.JoinCluster(
+            pb.JoinClusterRequest(address=address, incarnation=5, program_level=LEVEL_MAX)
+        )
         assert again.node == added.id, "an answer that was lost has not made another"
 
         request = pb.SetNodeRequest(node=added.id, draining=True, weight=5, set_labels={"rack": "r1"})
