@@ -22,7 +22,7 @@ FEATURES: Final = {
         "nodes can join with a peer port of their choice",
     ),
     2: ("users, roles and API tokens", "authors of changes", "restoring backups"),
-    3: ("gets and puts travel and are stored as columns, which takes less CPU",),
+    3: ("gets and puts travel and are stored as columns, which takes less CPU", "near caches follow watches"),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 

@@ -29,8 +29,8 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
+from holdfast_node.shard.figures import ShardFigures
 from holdfast_node.shard.group_clock import median
-from holdfast_node.shard.shard import ShardFigures
 
 INSECURE = "insecure: this node accepts plaintext from other machines"
 

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable,
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from holdfast._near.session import NearSession
 from holdfast._network.api_token import ApiToken
 from holdfast._network.channels import Channels
 from holdfast._network.credentials import CredentialFiles, Credentials, CredentialsError
@@ -22,7 +23,7 @@ from holdfast._watch_streams import WatchSubscriptions
 from holdfast.client import Client
 from holdfast.errors import InvalidTypeError, Reason, TlsError
 from holdfast.keys import DEFAULT_NAMESPACE
-from holdfast.types import Level
+from holdfast.types import Level, NearCache
 
 VARIABLE: Final = "HOLDFAST_ENDPOINTS"
 DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
@@ -90,6 +91,7 @@ def connect(
     tls: Tls | bool | None = None,
     api_token: str | os.PathLike[str] | None = None,
     direct: bool | None = None,
+    near_cache: NearCache | None = None,
 ) -> Connecting:
     """Connects to a cluster and returns a `Client`.
 
@@ -116,6 +118,7 @@ def connect(
             client is the user that its certificate names.
         direct: whether streams move from gRPC to the faster direct path where a node offers it. Default: yes,
             unless HOLDFAST_DIRECT is false.
+        near_cache: serve reads with `bound_ms` from this process's memory; see `NearCache`.
 
     Raises:
         DeadlineError: no node answered in time. The message has the last connection failure.
@@ -124,7 +127,7 @@ def connect(
         TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
         RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
     """
-    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct)
+    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct, near_cache)
     make.__qualname__ = "holdfast.connect"  # type: ignore[attr-defined]  # for "... was never awaited"
     return Connecting(make)
 
@@ -139,6 +142,7 @@ async def _connect(
     tls: Tls | bool | None,
     api_token: str | os.PathLike[str] | None,
     direct: bool | None,
+    near_cache: NearCache | None,
 ) -> Client:
     green_threads.check_threads()
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
@@ -147,11 +151,14 @@ async def _connect(
     channels = Channels(
         credentials, find_token(api_token, has_tls=credentials is not None), direct=_may_go_direct(direct)
     )
-    session = Session(text(name, "name"), channels=channels)
+    name = text(name, "name")
+    near = None if near_cache is None else NearSession(name, channels, namespace, near_cache)
+    session = near or Session(name, channels=channels)
     try:
         client = Client(
             session, WatchSubscriptions(session), namespace=namespace, level=level, timeout_s=timeout_s
         )
+        client._near_hit = near.entries.hit if near else None
         if token is not None:
             client.merge_token(token)
         await session.connect(addresses, client.timeout_s, source)

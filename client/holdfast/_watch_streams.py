@@ -150,6 +150,9 @@ class WatchSubscriptions:
         watch = part.held()
         if watch is None:
             return
+        if response.probe and part.point is not None:
+            part.proven_ms = max(part.proven_ms, response.probe - response.age_ms)
+        stream.can_prove |= response.feature_level >= wire.COLUMNS_LEVEL
         point = None
         if response.HasField("point"):
             found, token = response.point, self._session.token
@@ -221,6 +224,13 @@ class WatchSubscriptions:
             watch = part.held()
             if watch is not None:
                 self._resubscribe(part, watch, stream.why)
+
+    def ask_for_proofs(self, now_ms: float, patience_ms: float) -> None:
+        """Raises `proven_ms` of the parts soon. Moves those whose replica has long proven nothing."""
+        for stream in list(self._streams.values()):
+            for part in stream.ask_for_proofs(now_ms, patience_ms):
+                stream.cancel(part)
+                self._resubscribe(part, part.watch, "its replica cannot prove that it is up to date")
 
     def resume(self, watch: Watch, part: WatchPart) -> None:
         """Subscribes a paused part again: the caller has read enough of its buffer."""
@@ -294,6 +304,8 @@ class WatchStream:
         self._parts: dict[int, WatchPart] = {}  # by the number of the subscription
         self._numbers: dict[WatchPart, int] = {}
         self._last_number = 0
+        self.can_prove = False
+        self._first_asked_ms: dict[WatchPart, float] = {}
         self._heard_at = 0.0
         self._probe_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
@@ -326,6 +338,16 @@ class WatchStream:
         if number:
             self._requests.put_nowait(wire.watch_cancel(number))
 
+    def ask_for_proofs(self, now_ms: float, patience_ms: float) -> list[WatchPart]:
+        """Sends a probe. Returns the parts that have had no proof here for too long."""
+        if not (self.can_prove and self._parts and self._requests.empty()):
+            return []
+        self._requests.put_nowait(wire.watch_probe(int(now_ms)))
+        asked = self._first_asked_ms
+        return [
+            p for p in self._numbers if now_ms - max(p.proven_ms, asked.setdefault(p, now_ms)) > patience_ms
+        ]
+
     def end_if_token_changed(self) -> bool:
         """Ends the stream if there is a newer API token. Its parts are then subscribed with that one."""
         has_changed = self._session.channels.has_newer_token(self._address, wire.WATCH)
@@ -337,6 +359,7 @@ class WatchStream:
         """Removes a part. Returns the number of its subscription; 0 if it was not on this stream."""
         number = self._numbers.pop(part, 0)
         self._parts.pop(number, None)
+        self._first_asked_ms.pop(part, None)
         return number
 
     async def run(self) -> None:
@@ -346,7 +369,7 @@ class WatchStream:
             rpc = self._rpc = self._session.channels.open_watch(self._address)
             writer = self._loop.create_task(self._write(rpc))
             writer.add_done_callback(lambda _: rpc.cancel())
-            self._session.streams.loss_listeners[self.node] = rpc.cancel
+            self._session.streams.loss_listeners[rpc.cancel] = self.node
             self._probe()
             await self._read(rpc)
         except asyncio.CancelledError:
@@ -402,7 +425,7 @@ class WatchStream:
         if self._probe_timer is not None:
             self._probe_timer.cancel()
         if self._rpc is not None:
-            self._session.streams.loss_listeners.pop(self.node, None)
+            self._session.streams.loss_listeners.pop(self._rpc.cancel, None)
             self._rpc.cancel()
         if writer is not None:
             writer.cancel()

@@ -29,7 +29,7 @@ from holdfast._protocol.argument_types import real
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
-from holdfast.types import Event, Level, Mark, WatchPoint
+from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
 from holdfast.watch import Watch
 
 P = ParamSpec("P")
@@ -260,6 +260,7 @@ def connect_blocking(
     tls: Tls | bool | None = None,
     api_token: str | os.PathLike[str] | None = None,
     direct: bool | None = None,
+    near_cache: NearCache | None = None,
 ) -> BlockingClient:
     """Connects to a cluster, for programs without an event loop.
 
@@ -285,6 +286,7 @@ def connect_blocking(
             tls=tls,
             api_token=api_token,
             direct=direct,
+            near_cache=near_cache,
         )
 
     try:

@@ -15,7 +15,7 @@ the results. Routing and retries are in `_session`, encoding is in `_protocol/wi
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from types import TracebackType
 from typing import Self
@@ -26,6 +26,7 @@ from holdfast._process.home_loop import HomeLoop, running_loop
 from holdfast._protocol import wire
 from holdfast._protocol.argument_types import invalid
 from holdfast._protocol.arguments import (
+    BOUND_MS_MAX,
     TXN_OPERATIONS_MAX,
     Compare,
     Step,
@@ -58,6 +59,8 @@ from holdfast.types import (
     WatchPoint,
 )
 from holdfast.watch import Watch, WatchDriver
+
+_BOUNDED = (None, Level.BOUNDED)
 
 
 class Client(BulkOperations):
@@ -92,6 +95,7 @@ class Client(BulkOperations):
         self._home = HomeLoop()
         self._backend = backend
         self._watches = watches
+        self._near_hit: Callable[[bytes, int], Reading | None] | None = None
         levels = set(Level) - {Level.BOUNDED}
         self._gets: dict[Level, bytes] = {known: wire.get(known) for known in levels}
 
@@ -124,6 +128,10 @@ class Client(BulkOperations):
         if running_loop() is not self._home.loop:
             self._home.check()
         raw = key if type(key) is bytes and 0 < len(key) <= KEY_BYTES_MAX else key_bytes(key)
+        if self._near_hit and type(bound_ms) is int and 0 < bound_ms <= BOUND_MS_MAX and level in _BOUNDED:
+            found = self._near_hit(raw, bound_ms)
+            if found is not None:
+                return found
         is_named = level is None or (type(level) is Level and level in self._gets)
         if bound_ms is None and not or_linearizable and is_named:
             level = self.level if level is None else level

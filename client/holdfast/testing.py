@@ -20,7 +20,7 @@ unknown outcome, which may or may not take effect. The fake does not retry, so t
 program immediately.
 
 The fake has no replicas, no routing and no connections that break. It knows no namespace policies, so its
-namespaces are never hashed.
+namespaces are never hashed and never evict. `holdfast.patterns` works on it, and follows its clock.
 """
 
 from __future__ import annotations
@@ -125,6 +125,15 @@ class FakeBackend:
 
     def _shard(self, namespace: str) -> Shard:
         return Shard(namespace, KeyRange(b"", b""), GROUP, 1, (Replica(NODE, "fake:0"),), NODE)
+
+    def clock_ms(self) -> float:
+        """See `Session.clock_ms`."""
+        return self.now_ms
+
+    async def evicts(self, namespace: str, timeout_s: float) -> bool:
+        """See `Session.evicts`."""
+        del namespace, timeout_s
+        return False
 
     async def close(self) -> None:
         """See `Session.close`."""

@@ -5,6 +5,7 @@ Clients and nodes share them. Their protobuf forms are in proto/holdfast/v1.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -77,6 +78,27 @@ class ServedDirectly(Served):
 
     __slots__ = ()
     path = "direct"
+
+
+class ServedFromMemory(Served):
+    """`node` and `applied_index` are those of the read that filled the near cache."""
+
+    __slots__ = ()
+    path = "memory"
+
+
+class NearCache(NamedTuple):
+    """Settings for `connect(near_cache=...)`: reads with `bound_ms` are served from this process's memory.
+
+    Attributes:
+        prefixes: keys that begin with one of these are kept until they change; "" stands for all keys. The
+            client watches them, so it is told of every write to them. Of other keys only hot ones are kept,
+            briefly.
+        max_bytes: of keys, values and their bookkeeping.
+    """
+
+    prefixes: str | bytes | Sequence[str | bytes] = ()
+    max_bytes: int = 64 << 20
 
 
 class Item(NamedTuple):

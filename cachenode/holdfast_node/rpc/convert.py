@@ -360,6 +360,8 @@ def _watch_response(
     response = private.RawWatchResponse(
         watch=watch, events=part.events, point=point, started=part.started, caught_up=part.caught_up
     )
+    if part.probe:
+        response.probe, response.age_ms = part.probe, part.age_ms
     if part.started:
         response.feature_level = feature_level
     if part.cancelled is not None:

@@ -142,12 +142,21 @@ class WatchStream:
                     watch = self._watches.get(number)
                     if watch is not None:
                         self._forget(watch)
+                case "probe":
+                    self._prove(request.probe.id)
                 case _:
                     raise convert.invalid("act", "is required: start or cancel")
         except HoldfastError as problem:
             self._served.traffic.failed(problem.reason)
             self._queue.append((None, number, WatchSlice([], 0, None, cancelled=problem)))
             self._wake.set()
+
+    def _prove(self, probe: int) -> None:
+        """A live watch has been given every applied change, so behind them it is as fresh as its replica."""
+        for watch in self._watches.values():
+            age_ms, watcher = watch.shard.proven_age_ms(), watch.watcher
+            if age_ms is not None and watcher is not None and watcher.live and not watcher.closed:
+                self._deliver(watch, WatchSlice([], 0, None, probe=probe, age_ms=age_ms))
 
     def _start(self, number: int, start: pb.WatchStart) -> None:
         if not number:

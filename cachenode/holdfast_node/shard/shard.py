@@ -21,7 +21,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -33,7 +32,6 @@ from holdfast_raft.consensus.proposals import ProposalDone
 from holdfast_raft.errors import Busy
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.state_machine import Builder, UnknownEntry
-from holdfast_raft.status import GroupStatus
 
 from holdfast_node.cache.encoding.commands import ABORT, SEAL, UNSEAL, UnknownEntryError, encode_seal_command
 from holdfast_node.cache.encoding.snapshot import Image
@@ -47,6 +45,8 @@ from holdfast_node.cache.state import State
 from holdfast_node.free_in_steps import free_in_steps
 from holdfast_node.raft_group import Driver, RaftGroup
 from holdfast_node.shard.errors import CircuitBreaker, stopped
+from holdfast_node.shard.figures import ShardFigures
+from holdfast_node.shard.hot_keys import HotKeys
 from holdfast_node.shard.leader_tasks import LeaderTasks
 from holdfast_node.shard.planned_freezes import PlannedFreezes
 from holdfast_node.shard.reads import Read, ReadAnswer, Reads
@@ -66,35 +66,6 @@ SEAL_COMMANDS = frozenset((SEAL, ABORT, UNSEAL))
 
 def _unaddressed(nodes: Sequence[int]) -> tuple[Replica, ...]:
     return tuple(Replica(node, "") for node in nodes)
-
-
-@dataclass(frozen=True, slots=True)
-class ShardFigures:
-    """One replica's figures at one moment, for metrics, status and health.
-
-    Attributes:
-        stats: the state's counts, see cache.State.stats.
-        staleness_ms: upper bound of the applied state's age; None: not known.
-        queue_operations, queue_bytes: waiting to be proposed.
-        hits, misses: of gets, since this process started.
-        entries: proposed here since this process started.
-        rounds: barrier rounds started here since this process started.
-    """
-
-    entry: MapEntry
-    status: GroupStatus
-    policy: Policy
-    stats: dict[str, int]
-    revision: int
-    stamp_ms: int
-    staleness_ms: int | None
-    watchers: int
-    queue_operations: int
-    queue_bytes: int
-    hits: int
-    misses: int
-    entries: int
-    rounds: int
 
 
 class Shard:
@@ -150,6 +121,7 @@ class Shard:
         """Received since this process started."""
         self.sampled: deque[bytes] = deque(maxlen=SAMPLES)
         """The first keys of the latest frames: they show where the load is."""
+        self.hot_reads, self.hot_writes = HotKeys(), HotKeys()
         self._span = entry.span()
         self._policy = policy
         self._strict_ttl = strict_ttl
@@ -263,7 +235,7 @@ class Shard:
                 for all.
             author: to keep with the changes; empty: none.
         """
-        self._count(ops)
+        self._count(ops, self.hot_writes)
         return self._writes.write(session, answered_below, op_bytes, ops, deadline, done, author)
 
     def read(
@@ -283,7 +255,7 @@ class Shard:
         after: the frame's writes to this shard that name a key that is read here.
         ready: called instead of `done` when the values can be taken, see `Read.take`.
         """
-        self._count(ops)
+        self._count(ops, self.hot_reads)
         self._reads.read(Level(level), bound_ms, or_linearizable, ops, token, deadline, done, after, ready)
 
     def prove(self, done: Callable[[HoldfastError | None], None]) -> None:
@@ -295,8 +267,14 @@ class Shard:
         deadline = self.clock.monotonic() + PROOF_S
         self._reads.read(Level.LINEARIZABLE, 0, False, [], None, deadline, read)
 
-    def _count(self, ops: list[Op]) -> None:
-        self.operations += row_count(ops)
+    def proven_age_ms(self) -> int | None:
+        """An upper bound of the state's age. None also under a Seal: other groups may take writes by now."""
+        return None if self.moved is not None or self.group.stopped else self.group.staleness_ms()
+
+    def _count(self, ops: list[Op], hot_keys: HotKeys) -> None:
+        rows = row_count(ops)
+        self.operations += rows
+        hot_keys.count(ops, rows, self.clock.monotonic())
         self.sampled.append(ops[0].many.keys[0] if ops[0].many else ops[0].key)
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:

@@ -30,6 +30,7 @@ class WatchSlice(NamedTuple):
         caught_up: the snapshot ends with this slice.
         cancelled: why the watch has ended; no slice follows.
         group: the group that counts `revision`: the hub's own, or an ancestor while its events are replayed.
+        probe, age_ms: as in holdfast.v1.WatchResponse.
     """
 
     events: list[bytes]
@@ -39,6 +40,8 @@ class WatchSlice(NamedTuple):
     caught_up: bool = False
     cancelled: HoldfastError | None = None
     group: int = 0
+    probe: int = 0
+    age_ms: int = 0
 
 
 class Source(Protocol):

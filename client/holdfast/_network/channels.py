@@ -103,10 +103,14 @@ class Channels(ChannelPool):
 
     async def get_map(self, address: str, timeout_s: float) -> tuple[str, ShardMap]:
         """The cluster id and the shard map, as the node knows them. Raises grpc.aio.AioRpcError."""
-        call = self.channel(address).unary_unary(wire.GET_MAP)
         return wire.get_map_response(
-            await call(wire.get_map_request(), timeout=timeout_s, metadata=self._token.metadata())
+            await self.call(address, wire.GET_MAP, wire.get_map_request(), timeout_s)
         )
+
+    async def call(self, address: str, method: str, request: bytes, timeout_s: float) -> bytes:
+        """One unary call. Raises grpc.aio.AioRpcError."""
+        call = self.channel(address).unary_unary(method)
+        return bytes(await call(request, timeout=timeout_s, metadata=self._token.metadata()))
 
 
 def describe(exc: BaseException) -> str:

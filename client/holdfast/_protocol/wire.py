@@ -31,6 +31,7 @@ __all__ = ["OperationMessage", "Result", "StreamRequest", "StreamResponse", "Wat
 STREAM = "/holdfast.v1.Cache/Stream"
 WATCH = "/holdfast.v1.Watch/Watch"
 GET_MAP = "/holdfast.v1.Placement/GetMap"
+LIST_NAMESPACES = "/holdfast.v1.Placement/ListNamespaces"
 # Name of the trailing metadata of a failed unary call. It holds a serialized holdfast.v1.Error.
 ERROR_METADATA = "holdfast-error-bin"
 
@@ -44,7 +45,7 @@ Kind = bytes | tuple[bytes, int]
 Such a put is encoded when it is sent, because it may become a row of a PutMany.
 """
 COLUMNS_LEVEL = 3
-"""The feature level of GetMany and PutMany."""
+"""The feature level of GetMany, PutMany and WatchProbe."""
 
 _LAST = [bytes((n,)) for n in range(128)]
 _FIRST = [bytes((n,)) for n in range(128, 256)]
@@ -344,6 +345,12 @@ def get_map_response(data: bytes) -> tuple[str, ShardMap]:
     return message.cluster_id, shard_map(message.map)
 
 
+def evictions(data: bytes) -> dict[str, bool]:
+    """From a ListNamespacesResponse: whether each namespace evicts keys."""
+    found = placement_pb2.ListNamespacesResponse.FromString(data).namespaces
+    return {each.name: each.eviction != each.EVICTION_NOEVICT for each in found}
+
+
 def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
     """The exception for a node's error."""
     try:
@@ -437,6 +444,11 @@ def watch_start(
 def watch_cancel(watch: int) -> bytes:
     """A WatchRequest that cancels a watch."""
     return pb.WatchRequest(watch=watch, cancel=pb.WatchCancel()).SerializeToString()
+
+
+def watch_probe(number: int) -> bytes:
+    """A WatchRequest that asks how fresh the watches are."""
+    return pb.WatchRequest(probe=pb.WatchProbe(id=number)).SerializeToString()
 
 
 def watch_responses(data: bytes) -> tuple[WatchResponse, ...]:

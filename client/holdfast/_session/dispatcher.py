@@ -29,7 +29,7 @@ from holdfast._process import fork_guard
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
 from holdfast._protocol import wire
 from holdfast._session import retry
-from holdfast._session.call import SESSION, WRITE, Call, HedgedRead
+from holdfast._session.call import SESSION, WRITE, Answer, Call, HedgedRead
 from holdfast._session.cluster_identity import ClusterIdentity
 from holdfast._session.connection_failures import ConnectionFailures
 from holdfast._session.deadlines import Deadlines
@@ -107,7 +107,7 @@ class Dispatcher:
         *,
         is_place: bool = False,
         paced: bool = False,
-    ) -> Call:
+    ) -> asyncio.Future[Answer]:
         """Starts an operation and returns the future of its answer.
 
         `where` routes it: a key, whose place is computed for each attempt from the current map; or, with

@@ -13,7 +13,7 @@ from typing import Any, Final
 from holdfast._network.channels import Channels
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
 from holdfast._protocol import wire
-from holdfast._session import retry
+from holdfast._session import retry, unary
 from holdfast._session.call import WRITE, Call, HedgedRead
 from holdfast._session.dispatcher import Dispatcher
 from holdfast._session.group_clocks import GroupClocks
@@ -23,6 +23,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.token import BadTokenError, Token
 from holdfast.types import Level, Outcome, Served, ServedDirectly
 
+POLICY_VALID_S: Final = 60.0
 _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level}
 
 
@@ -32,6 +33,7 @@ class Session(Dispatcher):
     def __init__(self, name: str = "", token: Token | None = None, channels: Channels | None = None) -> None:
         super().__init__(token, channels, self._make_stream)
         self._name = name
+        self._never_evicts_until: dict[str, float] = {}
         self._dialer = DirectDialer(self.channels)
         self._closing: asyncio.Task[None] | None = None
 
@@ -65,6 +67,21 @@ class Session(Dispatcher):
         """Closes the session in the background, for a client that was garbage-collected."""
         if not self.closed:
             self._closing = self._loop.create_task(self.close())
+
+    # ---- for holdfast.patterns ----
+
+    clock_ms = staticmethod(elapsed_ms)
+
+    async def evicts(self, namespace: str, timeout_s: float) -> bool:
+        """Whether the namespace evicts keys. A no is remembered for a while. Raises HoldfastError."""
+        if self._loop.time() < self._never_evicts_until.get(namespace, 0.0):
+            return False
+        found = wire.evictions(await unary.call(self, wire.LIST_NAMESPACES, b"", timeout_s))
+        if namespace not in found:
+            raise self.router.missing(namespace)
+        if not found[namespace]:
+            self._never_evicts_until[namespace] = self._loop.time() + POLICY_VALID_S
+        return found[namespace]
 
     # ---- events of streams (StreamListener) ----
 

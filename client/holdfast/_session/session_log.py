@@ -115,6 +115,11 @@ class SessionLog:
 
     # ---- watches ----
 
+    def near_cache_unwatched(self, prefix: bytes, why: str) -> None:
+        """The watch of a near cache has failed."""
+        text = "the near cache cannot follow the keys at %r (%s); it keeps them only briefly until it can"
+        self._write(logging.WARNING, f"near {prefix!r}", text, prefix, _line(why))
+
     def watches_moved(self, node: int, why: str) -> None:
         """The watch stream to a node has ended."""
         text = "watch stream to node %d ended (%s); its watches continue at other nodes"

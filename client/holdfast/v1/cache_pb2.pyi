@@ -883,6 +883,7 @@ class Answers(_message.Message):
     AGE_MS_FIELD_NUMBER: _builtins.int
     STAMP_MS_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
+    HOT_KEYS_FIELD_NUMBER: _builtins.int
     level: _types_pb2.Level.ValueType
     """The level at which the reads were served. UNSPECIFIED: there are none."""
     node: _builtins.int
@@ -903,6 +904,10 @@ class Answers(_message.Message):
         result is an error that does not depend on a replica's state.
         """
 
+    @_builtins.property
+    def hot_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Those of the keys just read that this replica is asked for very often. A near cache keeps them briefly."""
+
     def __init__(
         self,
         *,
@@ -914,10 +919,11 @@ class Answers(_message.Message):
         age_ms: _builtins.int | None = ...,
         stamp_ms: _builtins.int = ...,
         leader: _builtins.int = ...,
+        hot_keys: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
     _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
@@ -1941,28 +1947,32 @@ class WatchRequest(_message.Message):
     WATCH_FIELD_NUMBER: _builtins.int
     START_FIELD_NUMBER: _builtins.int
     CANCEL_FIELD_NUMBER: _builtins.int
+    PROBE_FIELD_NUMBER: _builtins.int
     PACKED_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
-    """Chosen by the client, unique on this stream, >= 1."""
+    """Chosen by the client, unique on this stream, >= 1. A probe has 0."""
     packed: _builtins.bool
     """From this request on the node may send several responses in one message: see WatchResponse.also."""
     @_builtins.property
     def start(self) -> Global___WatchStart: ...
     @_builtins.property
     def cancel(self) -> Global___WatchCancel: ...
+    @_builtins.property
+    def probe(self) -> Global___WatchProbe: ...
     def __init__(
         self,
         *,
         watch: _builtins.int = ...,
         start: Global___WatchStart | None = ...,
         cancel: Global___WatchCancel | None = ...,
+        probe: Global___WatchProbe | None = ...,
         packed: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["act", b"act", "cancel", b"cancel", "start", b"start"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["act", b"act", "cancel", b"cancel", "probe", b"probe", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["act", b"act", "cancel", b"cancel", "packed", b"packed", "start", b"start", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["act", b"act", "cancel", b"cancel", "packed", b"packed", "probe", b"probe", "start", b"start", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["start", "cancel"]  # noqa: Y015
+    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["start", "cancel", "probe"]  # noqa: Y015
     _WhichOneofArgType_act: _TypeAlias = _typing.Literal["act", b"act"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_act) -> _WhichOneofReturnType_act | None: ...
 
@@ -2090,6 +2100,30 @@ class WatchCancel(_message.Message):
 Global___WatchCancel: _TypeAlias = WatchCancel  # noqa: Y015
 
 @_typing.final
+class WatchProbe(_message.Message):
+    """Asks how fresh the watches of this stream are. Each one for which the node can prove it gets a response with `probe`
+    and `age_ms`. Needs feature level 3.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    """Returned in the responses, >= 1; for example the time at which the probe is sent."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchProbe: _TypeAlias = WatchProbe  # noqa: Y015
+
+@_typing.final
 class WatchResponse(_message.Message):
     """What a node sends."""
 
@@ -2103,6 +2137,8 @@ class WatchResponse(_message.Message):
     CANCELLED_FIELD_NUMBER: _builtins.int
     ALSO_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    PROBE_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     started: _builtins.bool
     """Set in the first response to a start."""
@@ -2110,6 +2146,11 @@ class WatchResponse(_message.Message):
     """The snapshot is complete. Changes follow."""
     feature_level: _builtins.int
     """With `started`: the active feature level of the cluster, see Welcome."""
+    probe: _builtins.int
+    """The id of a probe. Earlier responses have every change that was acknowledged more than `age_ms` before the client
+    sent it. 0: this answers no probe.
+    """
+    age_ms: _builtins.int
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """All events of each revision: they are never split over responses."""
@@ -2141,10 +2182,12 @@ class WatchResponse(_message.Message):
         cancelled: _types_pb2.Error | None = ...,
         also: _abc.Iterable[Global___WatchResponse] | None = ...,
         feature_level: _builtins.int = ...,
+        probe: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

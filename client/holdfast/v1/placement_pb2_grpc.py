@@ -50,6 +50,11 @@ class PlacementStub:
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.ListReplicasRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_placement__pb2.ListReplicasResponse.FromString,
                 _registered_method=True)
+        self.ListHotKeys = channel.unary_unary(
+                '/holdfast.v1.Placement/ListHotKeys',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysResponse.FromString,
+                _registered_method=True)
         self.TransferLeader = channel.unary_unary(
                 '/holdfast.v1.Placement/TransferLeader',
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.TransferLeaderRequest.SerializeToString,
@@ -178,6 +183,13 @@ class PlacementServicer:
 
     def ListReplicas(self, request, context):
         """The replicas on the answering node, with their Raft state.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListHotKeys(self, request, context):
+        """The keys that the answering node was asked for most within the last second.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -351,6 +363,11 @@ def add_PlacementServicer_to_server(servicer, server):
                     servicer.ListReplicas,
                     request_deserializer=holdfast_dot_v1_dot_placement__pb2.ListReplicasRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_placement__pb2.ListReplicasResponse.SerializeToString,
+            ),
+            'ListHotKeys': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListHotKeys,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysResponse.SerializeToString,
             ),
             'TransferLeader': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeader,
@@ -540,6 +557,33 @@ class Placement:
             '/holdfast.v1.Placement/ListReplicas',
             holdfast_dot_v1_dot_placement__pb2.ListReplicasRequest.SerializeToString,
             holdfast_dot_v1_dot_placement__pb2.ListReplicasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListHotKeys(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/ListHotKeys',
+            holdfast_dot_v1_dot_placement__pb2.ListHotKeysRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.ListHotKeysResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -41,6 +41,8 @@ class PlacementStub:
     """
     ListReplicas: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListReplicasRequest, _placement_pb2.ListReplicasResponse]
     """The replicas on the answering node, with their Raft state."""
+    ListHotKeys: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListHotKeysRequest, _placement_pb2.ListHotKeysResponse]
+    """The keys that the answering node was asked for most within the last second."""
     TransferLeader: _grpc.UnaryUnaryMultiCallable[_placement_pb2.TransferLeaderRequest, _placement_pb2.TransferLeaderResponse]
     """Transfers the leadership of a shard, or of the placement group, to another replica. Returns when that one
     leads. Call the node that leads; others answer NOT_LEADER and name it.
@@ -107,6 +109,8 @@ class PlacementAsyncStub(PlacementStub):
     """
     ListReplicas: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListReplicasRequest, _placement_pb2.ListReplicasResponse]  # type: ignore[assignment]
     """The replicas on the answering node, with their Raft state."""
+    ListHotKeys: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListHotKeysRequest, _placement_pb2.ListHotKeysResponse]  # type: ignore[assignment]
+    """The keys that the answering node was asked for most within the last second."""
     TransferLeader: _aio.UnaryUnaryMultiCallable[_placement_pb2.TransferLeaderRequest, _placement_pb2.TransferLeaderResponse]  # type: ignore[assignment]
     """Transfers the leadership of a shard, or of the placement group, to another replica. Returns when that one
     leads. Call the node that leads; others answer NOT_LEADER and name it.
@@ -188,6 +192,14 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.ListReplicasResponse, _abc.Awaitable[_placement_pb2.ListReplicasResponse]]:
         """The replicas on the answering node, with their Raft state."""
+
+    @_abc_1.abstractmethod
+    def ListHotKeys(
+        self,
+        request: _placement_pb2.ListHotKeysRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.ListHotKeysResponse, _abc.Awaitable[_placement_pb2.ListHotKeysResponse]]:
+        """The keys that the answering node was asked for most within the last second."""
 
     @_abc_1.abstractmethod
     def TransferLeader(

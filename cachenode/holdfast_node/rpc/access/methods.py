@@ -26,7 +26,7 @@ _FOR_ANY_USER: Final = frozenset((
 ))  # fmt: skip
 _FOR_MONITORS: Final = frozenset((
     "Placement/ListNodes", "Placement/ListReplicas", "Placement/ListPlans", "Placement/GetPlan",
-    "Placement/GetPlanning", "Placement/ExplainPlanning", "Placement/GetUpgrade",
+    "Placement/GetPlanning", "Placement/ExplainPlanning", "Placement/GetUpgrade", "Placement/ListHotKeys",
 ))  # fmt: skip
 _FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))

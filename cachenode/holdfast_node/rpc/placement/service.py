@@ -27,8 +27,9 @@ from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.rpc.service_context import ServiceContext
-from holdfast_node.shard.shard import ShardFigures
+from holdfast_node.shard.figures import ShardFigures
 
+HOT_KEYS_MAX = 1000
 SERVICE = "holdfast.v1.Placement"
 TRANSFER_MS_DEFAULT = 5000
 
@@ -71,6 +72,7 @@ class PlacementService:
             "GetMap": (self.get_map, pb.GetMapRequest),
             "ListNodes": (self.list_nodes, pb.ListNodesRequest),
             "ListReplicas": (self.list_replicas, pb.ListReplicasRequest),
+            "ListHotKeys": (self.list_hot_keys, pb.ListHotKeysRequest),
             "TransferLeader": (self.transfer_leader, pb.TransferLeaderRequest),
         }
         methods = {
@@ -100,6 +102,20 @@ class PlacementService:
             map=map_message(shards, request.namespace),
             placement=shard_message(self._core.placement_entry()),
         )
+
+    async def list_hot_keys(self, _: pb.ListHotKeysRequest, context: Any) -> pb.ListHotKeysResponse:
+        served, found = self._served, []
+        grants = served.caller(context).grants("Placement/ListHotKeys")
+        for shard in served.routing.local_shards():
+            namespace, group = shard.entry.namespace, shard.entry.group
+            reads, writes = shard.hot_reads.rates(served.now()), shard.hot_writes.rates(served.now())
+            for place in reads | writes:
+                key = place[served.key_offset(namespace) :]
+                shown = key if key.startswith(grants.to_keys(namespace).read) else b""
+                found.append(pb.HotKey(namespace=namespace, group=group, key=shown))
+                found[-1].reads_per_s, found[-1].writes_per_s = reads.get(place, 0), writes.get(place, 0)
+        found.sort(key=lambda each: -each.reads_per_s - each.writes_per_s)
+        return pb.ListHotKeysResponse(keys=found[:HOT_KEYS_MAX])
 
     async def watch_map(
         self, request: pb.WatchMapRequest, context: Any

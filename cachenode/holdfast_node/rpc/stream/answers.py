@@ -27,6 +27,7 @@ from holdfast_node.rpc import convert
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.stream.unsent import SHARED, Place, Unsent
 from holdfast_node.shard.answer_size import too_large
+from holdfast_node.shard.hot_keys import row_keys
 from holdfast_node.shard.reads import Read
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes
@@ -182,6 +183,12 @@ class Answers:
                 return self._encode_error(reply, answers, taken)
             results, level, applied_index, age_ms = taken
             answers.level = level  # type: ignore[assignment]
+            if shard is not None and shard.hot_reads.hot:
+                skip = served.key_offset(shard.entry.namespace)
+                hot = shard.hot_reads.hot.intersection(
+                    row_keys(reply.ops[reply.at : reply.at + len(results)])
+                )
+                answers.hot_keys.extend(place[skip:] for place in hot)
             if age_ms is not None:
                 answers.age_ms = age_ms
             served.traffic.reads += row_count(reply.ops[reply.at : reply.at + len(results)])

@@ -43,8 +43,8 @@ class StreamPool:
         self.by_address: dict[str, NodeStream] = {}
         self.by_node: dict[int, NodeStream] = {}
         self.endpoints: Sequence[str] = ()
-        self.loss_listeners: dict[int, Callable[[], object]] = {}
-        """Node -> called when the node stops answering. Watches have their own stream to the node."""
+        self.loss_listeners: dict[Callable[[], object], int] = {}
+        """Each is called when its node stops answering. Watches have their own stream to the node."""
         self._router = router
         self._channels = channels
         self._spawn = spawn
@@ -115,8 +115,9 @@ class StreamPool:
         if was_used and stream.is_unreachable and stream.was_welcomed:
             # Perhaps only the connection is broken. Find out with a new one, while no call waits for it.
             self.open(stream.address, stream.node)
-        if stream.is_unreachable and stream.node in self.loss_listeners:
-            self.loss_listeners[stream.node]()
+        for listener, node in list(self.loss_listeners.items()):
+            if stream.is_unreachable and node == stream.node:
+                listener()
         return was_used
 
     def _detach(self, stream: NodeStream, actual_node: int) -> bool:

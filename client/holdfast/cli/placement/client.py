@@ -135,6 +135,16 @@ class PlacementClient(PlacementConnection):
         await asyncio.gather(*map(ask, nodes))
         return sorted(found, key=lambda replica: replica.node), dict(sorted(unanswered.items()))
 
+    async def hot_keys(self, node: NodeFacts) -> list[Any] | None:
+        """The HotKey messages of a node; None if it does not answer."""
+        try:
+            request = placement_pb2.ListHotKeysRequest()
+            return list(
+                (await self.stub(node.address).ListHotKeys(request, timeout=self.query_timeout_s)).keys
+            )
+        except grpc.aio.AioRpcError:
+            return None
+
     async def digests(self, node: NodeFacts, at: Mapping[int, int]) -> list[ReplicaFacts]:
         """The replicas of these groups on a node, with digests. Empty if the node stops answering.
 

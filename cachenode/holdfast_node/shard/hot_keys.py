@@ -1,0 +1,78 @@
+"""Finds the keys that one replica is asked for most.
+
+One operation in SAMPLE_EVERY is counted, in a table of bounded size (Misra and Gries, 1982), for WINDOW_S at
+a time. Every key with more than 1 / COUNTERS of the samples stays in the table. So a key that becomes hot is
+known after at most two windows. Reads no clock: `now` is monotonic seconds.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Final
+
+from holdfast_node.cache.op import Op
+
+SAMPLE_EVERY: Final = 16
+COUNTERS: Final = 128
+WINDOW_S: Final = 0.4
+SAMPLES_MIN: Final = 3  # fewer are chance
+HOT_PER_S: Final = 500
+"""Clients are told about keys that are read so often."""
+
+
+class HotKeys:
+    """For the reads or for the writes of a replica. Keys are places.
+
+    Attributes:
+        hot: those above HOT_PER_S in the last window.
+    """
+
+    def __init__(self) -> None:
+        self.hot: frozenset[bytes] = frozenset()
+        self._rates: dict[bytes, int] = {}
+        self._counts: dict[bytes, int] = {}
+        self._began = 0.0
+        self._skip = 0
+        self._random = random.Random(0)  # a fixed step would always miss a key of a loop
+
+    def count(self, ops: Sequence[Op], rows: int, now: float) -> None:
+        """Samples operations. rows: how many they are, see `row_count`."""
+        self._end_window(now)
+        if self._skip < rows:
+            keys = row_keys(ops)
+            while self._skip < rows:
+                self._add(keys[self._skip])
+                self._skip += 1 + int(self._random.random() * (2 * SAMPLE_EVERY - 1))
+        self._skip -= rows
+
+    def _add(self, key: bytes) -> None:
+        counts = self._counts
+        if key in counts or len(counts) < COUNTERS:
+            counts[key] = counts.get(key, 0) + 1
+        else:
+            self._counts = {other: count - 1 for other, count in counts.items() if count > 1}
+
+    def rates(self, now: float) -> dict[bytes, int]:
+        """Operations per second in the last window."""
+        self._end_window(now)
+        return self._rates
+
+    def _end_window(self, now: float) -> None:
+        took = now - self._began
+        if took >= WINDOW_S:
+            counts = self._counts.items() if took < 2 * WINDOW_S else ()
+            self._rates = {key: int(n * SAMPLE_EVERY / took) for key, n in counts if key and n >= SAMPLES_MIN}
+            self.hot = frozenset(key for key, rate in self._rates.items() if rate >= HOT_PER_S)
+            self._counts, self._began = {}, now
+
+
+def row_keys(ops: Sequence[Op]) -> list[bytes]:
+    """One key for each row: the first of a transaction, b'' for a range."""
+    keys: list[bytes] = []
+    for op in ops:
+        if op.many is not None:
+            keys += op.many.keys
+        else:
+            keys.append(op.key if op.txn is None else op.keys()[0])
+    return keys

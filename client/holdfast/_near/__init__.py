@@ -1,0 +1,1 @@
+"""The near cache: BOUNDED reads from the client's memory. See docs/design/near-cache.md."""

@@ -1,0 +1,94 @@
+"""The values of a near cache, bounded in bytes, and the rule by which one may be served.
+
+`hit` may be called in any thread; everything else belongs to the event loop. Times are those of elapsed.py.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.types import Level, Reading, ServedFromMemory
+from holdfast.watch import WatchPart
+
+ENTRY_BYTES: Final = 512  # the objects around a key and its value
+UNWATCHED_MS: Final = 250  # the age up to which a value is served that no watch follows
+SPARED_MAX: Final = 64  # used entries that one new entry may pass over
+_BOUNDED: Final = Level.BOUNDED
+_new: Final = tuple.__new__
+
+
+class Entry:
+    """The result of a linearizable read that was sent at `read_ms`. part: was running by then, if any."""
+
+    __slots__ = ("is_used", "part", "read_ms", "reading", "size")
+
+    def __init__(self, key: bytes, reading: Reading, read_ms: float, part: WatchPart | None) -> None:
+        self.reading = reading
+        self.read_ms = read_ms
+        self.part = part
+        self.size = ENTRY_BYTES + len(key) + len(reading.value or b"")
+        self.is_used = False
+
+
+class Entries:
+    """See the module docstring.
+
+    Attributes:
+        tightest_ms: the smallest bound that was asked for; its owner resets it.
+        served: keys of hits, which its owner takes.
+    """
+
+    def __init__(self, max_bytes: int) -> None:
+        self.by_key: OrderedDict[bytes, Entry] = OrderedDict()
+        self.bytes = 0
+        self.tightest_ms = float("inf")
+        self.served: set[bytes] = set()
+        self._max_bytes = max_bytes
+
+    def hit(self, key: bytes, bound_ms: int) -> Reading | None:
+        """The value, if its age is proven to be within the bound."""
+        entry = self.by_key.get(key)
+        if entry is None:
+            return None
+        now, part = elapsed_ms(), entry.part
+        held_ms = int(now - entry.read_ms) + 1
+        if part is None:
+            age_ms, bound_ms = held_ms, min(bound_ms, UNWATCHED_MS)
+        else:
+            age_ms = max(0, int(now - max(entry.read_ms, part.proven_ms))) + 1
+            self.tightest_ms = min(self.tightest_ms, bound_ms)
+        value, revision, ttl_ms, served = entry.reading
+        # Looked up again: in between, the loop's thread may have handled a change and a later proof.
+        if age_ms > bound_ms or 0 < ttl_ms <= held_ms or self.by_key.get(key) is not entry:
+            return None
+        entry.is_used = True
+        self.served.add(key)
+        served = _new(ServedFromMemory, (_BOUNDED, served[1], served[2], age_ms))
+        return _new(Reading, (value, revision, ttl_ms and ttl_ms - held_ms, served))
+
+    def add(self, key: bytes, entry: Entry) -> None:
+        """Makes room by second chance: the oldest entries go, unless they were used."""
+        self.remove(key)
+        if entry.size > self._max_bytes // 2:
+            return
+        spared = 0
+        while self.bytes + entry.size > self._max_bytes:
+            oldest, found = next(iter(self.by_key.items()))
+            if found.is_used and spared < SPARED_MAX:
+                found.is_used, spared = False, spared + 1
+                self.by_key.move_to_end(oldest)
+            else:
+                self.remove(oldest)
+        self.by_key[key] = entry
+        self.bytes += entry.size
+
+    def remove(self, key: bytes) -> None:
+        entry = self.by_key.pop(key, None)
+        if entry is not None:
+            self.bytes -= entry.size
+            self.served.discard(key)
+
+    def clear(self) -> None:
+        self.by_key, self.bytes, self.served = OrderedDict(), 0, set()

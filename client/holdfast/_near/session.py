@@ -1,0 +1,252 @@
+"""A session with a near cache: fills it, and takes out what changes.
+
+Invariants:
+
+- A value is read at level LINEARIZABLE, so it has every change that the watch has reported before.
+- It is only kept if no change of its key was reported, and no own write of it began, since the read was sent.
+- While an own write of a key is under way, the key is neither served nor kept.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from holdfast._bulk.operations import reading
+from holdfast._near.entries import Entries, Entry
+from holdfast._network.channels import Channels
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._protocol import wire
+from holdfast._protocol.argument_types import invalid, octets, whole, wrong_type
+from holdfast._protocol.arguments import key_range
+from holdfast._session.call import WRITE, Answer, Call
+from holdfast._session.session import Session
+from holdfast._session.streams.stream import NodeStream
+from holdfast._watch_streams import WatchSubscriptions
+from holdfast.errors import HoldfastError
+from holdfast.types import Event, Level, NearCache, Served, WatchPoint
+from holdfast.watch import Watch, WatchPart
+
+PREFIXES_MAX: Final = 100
+BYTES_MIN: Final = 4096
+PROBES_A_BOUND: Final = 4
+PROBE_MS_MIN, PROBE_MS_MAX = 50, 1000
+UNPROVEN_MS: Final = 3000  # then a watch moves to another replica
+HOT_KEYS_MAX: Final = 1024
+HOT_MS: Final = 10_000  # after its last hint or hit
+CHORES_S: Final = 2.0
+TOUCH_BYTES: Final = (
+    256 << 10
+)  # read again at each round of chores, so that nodes do not evict them as unused
+_ALL: Final = b""  # stands for all keys while a range is being deleted
+
+
+class _Load(NamedTuple):
+    sent_ms: float
+    deadline_ms: float
+    waiting: list[tuple[asyncio.Future[Answer], int]]  # each with the age that the answer has for it
+
+
+class _Changes(Watch):
+    """A watch that nobody reads: it reports each key at once, before any later proof."""
+
+    def __init__(
+        self, driver: WatchSubscriptions, namespace: str, prefix: bytes, forget: Callable[[bytes], None]
+    ) -> None:
+        self._forget = forget
+        super().__init__(driver, namespace, key_range(prefix), keys_only=True)
+
+    def feed(
+        self, part: WatchPart, events: Iterable[Event], point: WatchPoint | None, *, caught_up: bool = False
+    ) -> None:
+        for event in events:
+            self._forget(event.key)
+        super().feed(part, (), point, caught_up=caught_up)
+        self._items.clear()
+
+    def fail(self, failure: HoldfastError) -> None:
+        super().fail(failure)
+        if any(part.point for part in self.parts):
+            self._forget(_ALL)
+
+
+class NearSession(Session):
+    """See the module docstring."""
+
+    def __init__(self, name: str, channels: Channels, namespace: str, settings: NearCache) -> None:
+        """Raises InvalidError."""
+        self._prefixes = _checked(settings)
+        super().__init__(name, channels=channels)
+        self.entries = Entries(settings.max_bytes)
+        self._namespace = namespace
+        self._watches: dict[bytes, _Changes] = {}
+        self._loads: dict[bytes, _Load] = {}
+        self._writing: Counter[bytes] = Counter()
+        self._hot_until: dict[bytes, float] = {}
+
+    async def connect(self, *arguments: Any, **named: Any) -> None:
+        await super().connect(*arguments, **named)
+        self.spawn(self._follow_changes(WatchSubscriptions(self)))
+
+    def on_answers(self, stream: NodeStream, answers: Any) -> Served:
+        for key in answers.hot_keys:
+            if len(self._hot_until) < HOT_KEYS_MAX:
+                self._hot_until[key] = elapsed_ms() + HOT_MS
+        return super().on_answers(stream, answers)
+
+    def _forget(self, key: bytes) -> None:
+        if key == _ALL:
+            self.entries.clear()
+            self._loads.clear()
+        else:
+            self.entries.remove(key)
+            self._loads.pop(key, None)
+
+    # ---- calls ----
+
+    def prepare(
+        self, namespace: str, where: bytes, key: bytes, kind: wire.Kind, level: int, timeout_s: float
+    ) -> tuple[Call, NodeStream] | None:
+        if level in (WRITE, Level.BOUNDED):
+            return None
+        return super().prepare(namespace, where, key, kind, level, timeout_s)
+
+    def submit(
+        self,
+        namespace: str,
+        where: bytes,
+        key: bytes,
+        kind: wire.Kind,
+        level: int,
+        timeout_s: float,
+        **how: bool,
+    ) -> asyncio.Future[Answer]:
+        if level == Level.BOUNDED and key and (key.startswith(self._prefixes) or key in self._hot_until):
+            return self._get(key, _bound_of(kind), timeout_s, how)
+        call = super().submit(namespace, where, key, kind, level, timeout_s, **how)
+        if level == WRITE:
+            keys = [key] if key else _written_by(kind)
+            self._writing.update(keys)
+            for each in keys:
+                self._forget(each)
+            call.add_done_callback(lambda _: self._written(keys))
+        return call
+
+    def _written(self, keys: list[bytes]) -> None:
+        for key in keys:
+            self._writing[key] -= 1
+            if not self._writing[key]:
+                del self._writing[key]
+
+    def _get(
+        self, key: bytes, bound_ms: int, timeout_s: float, how: dict[str, bool]
+    ) -> asyncio.Future[Answer]:
+        answer: asyncio.Future[Answer] = self._loop.create_future()
+        if (found := self.entries.hit(key, bound_ms)) is not None:
+            answer.set_result((found, found.served))
+            return answer
+        now, load = elapsed_ms(), self._loads.get(key)
+        timeout_ms = 1000 * timeout_s
+        # Callers share a read if it is recent enough, and ends at about their own deadline.
+        if load and now - load.sent_ms < bound_ms and 0.9 * timeout_ms < load.deadline_ms - now <= timeout_ms:
+            load.waiting.append((answer, int(now - load.sent_ms) + 1))
+            return answer
+        load, part = _Load(now, now + timeout_ms, [(answer, 0)]), self._part_of(key)
+        level = Level.LINEARIZABLE
+        call = super().submit(self._namespace, key, key, wire.get(level), level, timeout_s, **how)
+        if key not in self._writing and _ALL not in self._writing:
+            self._loads[key] = load
+        call.add_done_callback(lambda _: self._loaded(key, load, part, call))
+        return answer
+
+    def _part_of(self, key: bytes) -> WatchPart | None:
+        """The part of a watch that reports all changes of the key from now on."""
+        for prefix, watch in self._watches.items():
+            if key.startswith(prefix) and not watch.over:
+                place = watch.units.placed(key)
+                return next((part for part in watch.parts if part.point and place in part.keys), None)
+        return None
+
+    def _loaded(self, key: bytes, load: _Load, part: WatchPart | None, call: asyncio.Future[Answer]) -> None:
+        found = call.exception() or reading(call.result())
+        if self._loads.get(key) is load:
+            del self._loads[key]
+            if not isinstance(found, BaseException):
+                self.entries.add(key, Entry(key, found, load.sent_ms, part))
+        for answer, age_ms in load.waiting:
+            if answer.done():
+                continue
+            if isinstance(found, BaseException):
+                answer.set_exception(found)
+            else:
+                served = found.served._replace(level=Level.BOUNDED, age_ms=age_ms)
+                answer.set_result((found._replace(served=served), served))
+
+    # ---- in the background ----
+
+    async def _follow_changes(self, driver: WatchSubscriptions) -> None:
+        entries, chores_at, probed_ms, bound_ms = self.entries, 0.0, 0.0, float("inf")
+        try:
+            while True:
+                if self._loop.time() >= chores_at:
+                    chores_at = self._loop.time() + CHORES_S
+                    bound_ms, entries.tightest_ms = min(entries.tightest_ms, 1.2 * bound_ms), float("inf")
+                    self._restart_watches(driver)
+                    self._touch()
+                now = elapsed_ms()
+                if now - probed_ms >= min(min(bound_ms, entries.tightest_ms) / PROBES_A_BOUND, PROBE_MS_MAX):
+                    probed_ms = now
+                    driver.ask_for_proofs(now, UNPROVEN_MS)
+                await asyncio.sleep(PROBE_MS_MIN / 1000 if self._prefixes else CHORES_S)
+        finally:
+            driver.close()
+            self._watches.clear()
+            self._forget(_ALL)
+
+    def _restart_watches(self, driver: WatchSubscriptions) -> None:
+        for prefix in self._prefixes:
+            known = self._watches.get(prefix)
+            if known is None or known.over:
+                if known is not None:
+                    self.log.near_cache_unwatched(prefix, str(known._failure))
+                self._watches[prefix] = _Changes(driver, self._namespace, prefix, self._forget)
+
+    def _touch(self) -> None:
+        now, served, room = elapsed_ms(), self.entries.served, TOUCH_BYTES
+        hot = self._hot_until.items()
+        self._hot_until = {key: now + HOT_MS if key in served else until for key, until in hot if until > now}
+        while served and room > 0:
+            key = served.pop()
+            if entry := self.entries.by_key.get(key):
+                room -= entry.size
+                call = super().submit(self._namespace, key, key, wire.get(Level.ANY), Level.ANY, CHORES_S)
+                call.add_done_callback(asyncio.Future.exception)  # a failure does not matter
+
+
+def _checked(settings: NearCache) -> tuple[bytes, ...]:
+    """The prefixes."""
+    if not isinstance(settings, NearCache):
+        raise wrong_type("near_cache", 'holdfast.NearCache(prefixes=["device/"])', settings)
+    if whole(settings.max_bytes, "near_cache.max_bytes") < BYTES_MIN:
+        raise invalid("near_cache.max_bytes", f"must be at least {BYTES_MIN}, not {settings.max_bytes}")
+    given = settings.prefixes
+    listed = [given] if isinstance(given, str | bytes) or not isinstance(given, Iterable) else given
+    prefixes = tuple(key_range(octets(prefix, "near_cache.prefixes")).start for prefix in listed)
+    if len(prefixes) > PREFIXES_MAX:
+        raise invalid("near_cache.prefixes", f"may be {PREFIXES_MAX}, not {len(prefixes)}")
+    return prefixes
+
+
+@lru_cache(maxsize=64)
+def _bound_of(get: wire.Kind) -> int:
+    return wire.OperationMessage.FromString(wire.encoded(get)).get.bound_ms
+
+
+def _written_by(kind: wire.Kind) -> list[bytes]:
+    """The keys of a transaction or of a delete of a range."""
+    message = wire.OperationMessage.FromString(wire.encoded(kind))
+    steps = (*message.txn.then, *message.txn.otherwise)
+    return [step.key for step in steps if not step.HasField("get")] if message.HasField("txn") else [_ALL]
