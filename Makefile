@@ -2,6 +2,9 @@
 PY := .venv/bin/python
 # Who may lead, what commits, what is durable, when a read is true: an untested branch here may lose a write.
 SAFETY := $(foreach module,consensus/guard wal/wal consensus/reads/read_index consensus/election,raft/holdfast_raft/$(module).py)
+SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-leader,pause-follower,reshape \
+  --time $(or $(CHAOS_SECONDS),90) --interval 2 --clients 3 --rate 150 --rate-min 20 $(if $(SEED),--seed $(SEED)) \
+  $(if $(OUT),--out $(OUT)) $(ARGS)
 .DEFAULT_GOAL := help
 
 help:    ## list the verbs
@@ -47,6 +50,10 @@ chaos-hosts: setup ## three hosts, TLS, 1000 operations/s: a kill, new certifica
 chaos-upgrade: setup ## RELEASE=5b9dee7 to this checkout, back, forward, finalized, under load; no call may fail
 	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),5b9dee7) --nemesis upgrade,downgrade,upgrade,finalize \
 	  --in-order --no-errors --deadline 5 --workload counter --rate 300 $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-cache: setup ## Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
+	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
+example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
+	$(PY) -m examples.settings_service $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 15 min (ROWS=put-256,...: a part; ARGS=--help; needs Go)
 	$(PY) -m tests.bench $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
@@ -56,4 +63,4 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 	@PYTHON="$(PYTHON)" .ci/venv
 
 .PHONY: help setup run test coverage check lint types format proto docs sim sim-planted chaos chaos-hosts chaos-upgrade \
-  bench bench-scale
+  bench bench-scale chaos-cache example

@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import holdfast
 from holdfast import WatchPoint
@@ -40,6 +40,7 @@ from holdfast_chaos.nemesis.registry import (
 from holdfast_chaos.plan import keyspace, schedule, workload_generators
 from holdfast_chaos.record_check import Budget, check_record
 from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
+from holdfast_chaos.workloads.cache_users import CacheUsers
 from holdfast_chaos.workloads.client import TIMEOUT_S
 from holdfast_chaos.workloads.client_pool import ClientPool
 from holdfast_chaos.workloads.label_operator import LabelOperator
@@ -59,6 +60,8 @@ QUIET_S: Final = 3.0
 """Time without faults at the end of a run, at least."""
 CONTROLLED_NODE: Final = ("-m", "holdfast_chaos.node")
 WATCHERS: Final = 4
+USERS: Final[dict[str, Any]] = {"cache": CacheUsers}
+"""By workload: who runs beside its clients."""
 # Small segments and a small budget, so that nodes rotate segments and take snapshots within a run.
 _SETTINGS: Final = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
 
@@ -241,6 +244,8 @@ class _Run:
         self._label_operator = LabelOperator(
             cluster, recorder, cluster.nodes[1].id, random.Random(f"{options.seed} labels")
         )
+        users = USERS.get(options.workload)
+        self._users = users and users(cluster.endpoints, recorder, random.Random(f"{options.seed} users"))
         self._is_over = False
 
     async def execute(self) -> None:
@@ -328,7 +333,10 @@ class _Run:
                 asyncio.TaskGroup() as group,
             ):
                 group.create_task(self._faults())
-                group.create_task(self._client_pool.run(lambda: self._is_over))
+                clients = group.create_task(self._client_pool.run(lambda: self._is_over))
+                if self._users is not None:
+                    users = group.create_task(self._users.run())
+                    clients.add_done_callback(lambda _: users.cancel())
         except TimeoutError:
             self._recorder.note("broken-off", {"text": "the run took too long"})
             self._say("the run took too long and was stopped")

@@ -14,6 +14,7 @@ PARTS: Final = 3
 PREFIXES: Final[Mapping[str, str]] = {
     "register": "k",
     "session": "k",
+    "cache": "k",
     "txn": "u",
     "append": "list/",
     "set": "set/",

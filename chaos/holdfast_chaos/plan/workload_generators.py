@@ -248,6 +248,7 @@ GENERATORS: Final[dict[str, Callable[[random.Random, int, int], Generator]]] = {
     "ttl": Ttl,
     "txn": Txn,
     "device": Device,
+    "cache": Session,
 }
 
 

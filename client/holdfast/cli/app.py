@@ -29,6 +29,7 @@ from holdfast.cli.commands import EXIT_ERROR, WORDS, InterruptedCommandError, No
 from holdfast.cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast.cli.server import dev, serve, wal
 from holdfast.cli.shell import command as shell
+from holdfast.cli.warm import command as warm
 
 EXAMPLES = """
 # Start a cluster of three nodes on this machine, with its data in ./.holdfast
@@ -74,6 +75,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "txn": (txn, "Runs a transaction described in a JSON file."),
     "user": (user, "Manages users and their roles."),
     "wal": (wal, "Reads the write-ahead log (WAL) of a node."),
+    "warm": (warm, "Adds missing keys from a database, a file or a cluster."),
     "watch": (watch, "Prints changes to keys as they happen."),
 }
 

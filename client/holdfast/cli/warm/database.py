@@ -1,0 +1,94 @@
+"""The rows of a query, in pages by their first column. No transaction stays open between two pages."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from holdfast.cli.commands import CommandError
+from holdfast.cli.files.rows import BadRow, Row
+from holdfast.cli.warm.sources import Pages
+from holdfast.patterns._source import Threads
+
+PAGE_S: Final = 60.0
+
+
+async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> Pages:
+    """The position is the last key. Raises CommandError."""
+    try:
+        import sqlalchemy as sql  # an extra
+
+        engine = sql.create_engine(_with_driver(url), poolclass=sql.QueuePool, pool_pre_ping=True)
+    except ImportError as problem:
+        needs = "the extra `sql` of holdfast-cache, and the driver of the database, such as psycopg"
+        raise CommandError(f"--database needs {needs}: {problem}") from None
+    except Exception:  # noqa: BLE001 - its message may show the password
+        raise CommandError(
+            "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE"
+        ) from None
+    inner = sql.text(query.strip().rstrip(";").replace(":", r"\:") + "\n").columns().subquery("warmed")
+    everything, threads = sql.select(sql.text("*")).select_from(inner), Threads()
+
+    def execute(statement: Any) -> tuple[list[str], Sequence[Any]]:
+        with engine.connect() as connection:
+            result = connection.execute(statement)
+            return list(result.keys()), result.all()
+
+    async def ask(statement: Any) -> Any:
+        return await asyncio.wait_for(threads.call(partial(execute, statement)), PAGE_S)
+
+    try:
+        names, _ = await ask(everything.limit(0))
+        if len(set(names)) < max(2, len(names)):
+            raise CommandError(
+                f"--query needs a key and more columns, each with its own name; it has {names}"
+            )
+        key: Any = sql.column(names[0])
+        while True:
+            bound = bytes(after) if isinstance(after, list) else after
+            rest = (
+                key.is_not(None)
+                if after is None
+                else key > sql.bindparam("after", bound, sql.types.NullType())
+            )
+            _, found = await ask(everything.where(rest).order_by(key).limit(size))
+            if not found:
+                return
+            after = found[-1][0]
+            after = (
+                list(after)
+                if isinstance(after, bytes)
+                else after
+                if isinstance(after, int | float)
+                else str(after)
+            )
+            yield [_row(names, values, prefix) for values in found], after
+    except TimeoutError:
+        raise CommandError(f"the database did not answer within {PAGE_S:g} s") from None
+    except sql.exc.SQLAlchemyError as problem:
+        raise CommandError(
+            f"the database says: {getattr(problem, 'orig', problem)}".partition("\n")[0]
+        ) from None
+    finally:
+        engine.dispose()
+
+
+def _with_driver(url: str) -> str:
+    scheme, _, rest = url.partition("://")
+    return f"postgresql+psycopg://{rest}" if scheme in {"postgres", "postgresql"} else url
+
+
+def _row(names: list[str], values: Sequence[Any], prefix: bytes) -> Row | BadRow:
+    key = values[0] if isinstance(values[0], bytes) else str(values[0]).encode()
+    value = values[1] if names[1:] == ["value"] else dict(zip(names, values, strict=True))
+    try:
+        if not isinstance(value, str | bytes):
+            value = json.dumps(value, separators=(",", ":"), allow_nan=False)
+    except TypeError as problem:
+        raise CommandError(f"row {key!r}: {problem}; cast that column to text in --query") from None
+    except ValueError as problem:
+        return BadRow(0, f"row {key!r}: {problem}", "not JSON")
+    return Row(0, prefix + key, value.encode() if isinstance(value, str) else value, None)

@@ -1,0 +1,34 @@
+"""What programs build on a cache: a database behind it, locks, semaphores and rate limits.
+
+    devices = Cached(client, prefix="device/", load=read_device, ttl=60, stale_for=600)
+    device = await devices.get(17)
+
+Each class has a blocking form, and all work on the fakes of `holdfast.testing`. See docs/guide/caching.md and
+docs/guide/locks.md.
+"""
+
+from holdfast.patterns._blocking import BlockingCached, BlockingLock, BlockingRateLimit, BlockingSemaphore
+from holdfast.patterns._cached import Cached, Fetched
+from holdfast.patterns._decorator import cached
+from holdfast.patterns._errors import (
+    BadValueError,
+    CircuitOpenError,
+    InvalidationError,
+    LeaseLostError,
+    LoadError,
+    LoadTimeoutError,
+    LockTimeoutError,
+    NamespaceEvictsError,
+    PatternError,
+    StoreError,
+)
+from holdfast.patterns._leases import Lease, Lock, Semaphore
+from holdfast.patterns._rate_limit import Decision, RateLimit
+from holdfast.patterns._values import BYTES, JSON, TEXT, Serializer
+
+__all__ = [
+    "BYTES", "JSON", "TEXT", "BadValueError", "BlockingCached", "BlockingLock", "BlockingRateLimit",
+    "BlockingSemaphore", "Cached", "CircuitOpenError", "Decision", "Fetched", "InvalidationError", "Lease",
+    "LeaseLostError", "LoadError", "LoadTimeoutError", "Lock", "LockTimeoutError", "NamespaceEvictsError",
+    "PatternError", "RateLimit", "Semaphore", "Serializer", "StoreError", "cached",
+]  # fmt: skip

@@ -1,0 +1,63 @@
+"""Checks the arguments that the patterns share. Everything here raises InvalidError."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import TypeVar
+from uuid import UUID
+
+from holdfast._protocol.argument_types import invalid, octets, real, whole, wrong_type
+from holdfast._protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast.client import Client
+from holdfast.keys import KEY_BYTES_MAX
+
+T = TypeVar("T")
+Seconds = float | timedelta
+Key = str | bytes | int | UUID
+SUFFIX_BYTES = 24  # for the name of a lease or of a permit
+
+
+def checked_client(client: object, name: str) -> Client:
+    if not isinstance(client, Client):
+        raise wrong_type("client", f"that of `await holdfast.connect()` (or use Blocking{name})", client)
+    return client
+
+
+def duration_ms(given: Seconds, field: str, least: int = TTL_MS_MIN, *, or_zero: bool = False) -> int:
+    ms = 1000 * (given.total_seconds() if isinstance(given, timedelta) else real(given, field))
+    most = TTL_MS_MAX // 4  # a sum of two with jitter is still a time to live
+    if not (least <= ms <= most or (or_zero and not ms)):
+        raise invalid(
+            field, f"must be {'0, or ' * or_zero}{least / 1000:g} to {most // 1000} seconds, not {given}"
+        )
+    return round(ms)
+
+
+def count(given: int, field: str, most: int) -> int:
+    if not 1 <= whole(given, field) <= most:
+        raise invalid(field, f"must be 1 to {most}, not {given}")
+    return int(given)
+
+
+def listed(keys: Iterable[T]) -> list[T]:
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        raise wrong_type("keys", "a list of keys", keys, "[key]")
+    return list(keys)
+
+
+def name_of(given: str | bytes, field: str) -> bytes:
+    if not octets(given, field):
+        raise invalid(field, "must not be empty")
+    return full_key(b"", given, field)
+
+
+def full_key(prefix: bytes, key: object, field: str = "key") -> bytes:
+    if isinstance(key, bool) or not isinstance(key, Key):
+        raise wrong_type(field, "str, bytes, int or UUID", key)
+    found = prefix + (str(key).encode() if isinstance(key, int | UUID) else octets(key, field))
+    if len(found) > KEY_BYTES_MAX - SUFFIX_BYTES:
+        raise invalid(
+            field, f"may have {KEY_BYTES_MAX - SUFFIX_BYTES} bytes with its prefix, not {len(found)}"
+        )
+    return found

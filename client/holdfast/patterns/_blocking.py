@@ -1,0 +1,140 @@
+"""The patterns for programs without an event loop. Any number of threads may use each object."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Generic, Unpack
+
+from holdfast._protocol.argument_types import wrong_type
+from holdfast.blocking import BlockingClient
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+from holdfast.patterns._arguments import Key, Seconds, full_key, listed
+from holdfast.patterns._cached import Cached, Fetched, K, Options, V
+from holdfast.patterns._leases import Lease, Lock, Semaphore
+from holdfast.patterns._rate_limit import Decision, RateLimit
+from holdfast.types import Level
+
+
+def _inner(client: BlockingClient) -> Client:
+    if not isinstance(client, BlockingClient):
+        raise wrong_type("client", "that of `holdfast.connect_blocking()`", client)
+    return client._client
+
+
+class BlockingCached(Generic[K, V]):
+    """As `Cached`. `load` and `store` run in threads of their own, so that they can time out."""
+
+    def __init__(
+        self,
+        client: BlockingClient,
+        *,
+        prefix: str | bytes,
+        load: Callable[[K], V | None],
+        ttl: Seconds,
+        store: Callable[[K, V], object] | None = None,
+        **options: Unpack[Options],
+    ) -> None:
+        self._cached: Cached[K, V] = Cached(
+            _inner(client), prefix=prefix, load=load, ttl=ttl, store=store, **options
+        )
+        self._client = client
+        self._run = client._thread.run
+        self.counts = self._cached.counts
+
+    def get(self, key: K) -> V | None:
+        """See `Cached.get`."""
+        return self.fetch(key).value
+
+    def fetch(self, key: K) -> Fetched[V]:
+        """See `Cached.fetch`."""
+        return self._fetch(full_key(self._cached._prefix, key), partial(self._cached._load, key))
+
+    def _fetch(self, key: bytes, call: Callable[[], Any]) -> Fetched[V]:
+        """A plain hit does not need the event loop."""
+        cached, bound_ms = self._cached, self._cached._bound_ms
+        if not cached._loads.down_until:
+            try:
+                level = Level.BOUNDED if bound_ms else Level.LINEARIZABLE
+                found = self._client.get(key, level=level, bound_ms=bound_ms, or_linearizable=bool(bound_ms))
+            except HoldfastError as problem:
+                cached._loads.failed(problem)
+            else:
+                if not cached._needs_refresh(key, found) and (fetched := cached._decoded(key, found)):
+                    return cached._counted(fetched)
+        return self._run(cached._fetch(key, call))
+
+    def get_many(self, keys: Iterable[K]) -> list[V | None]:
+        """See `Cached.get_many`."""
+        return self._run(self._cached.get_many(listed(keys)))
+
+    def warm(self, keys: Iterable[K], *, rate: float = 100) -> None:
+        """See `Cached.warm`."""
+        self._run(self._cached.warm(listed(keys), rate=rate))
+
+    def write(self, key: K, value: V) -> None:
+        """See `Cached.write`."""
+        self._run(self._cached.write(key, value))
+
+    @contextlib.contextmanager
+    def writing(self, *keys: K) -> Iterator[None]:
+        """See `Cached.writing`."""
+        for key in keys:
+            full_key(self._cached._prefix, key)
+        try:
+            yield
+        finally:
+            self.invalidate(*keys)
+
+    def invalidate(self, *keys: K) -> None:
+        """See `Cached.invalidate`."""
+        self._run(self._cached.invalidate(*keys))
+
+    def invalidate_all(self) -> None:
+        """See `Cached.invalidate_all`."""
+        self._run(self._cached.invalidate_all())
+
+    def settled(self) -> None:
+        """See `Cached.settled`."""
+        self._run(self._cached.settled())
+
+
+class BlockingSemaphore:
+    """As `Semaphore`."""
+
+    def __init__(self, client: BlockingClient, name: str | bytes, permits: int, *, ttl: Seconds = 10) -> None:
+        self._semaphore = Semaphore(_inner(client), name, permits, ttl=ttl)
+        self._client = client
+
+    @contextlib.contextmanager
+    def hold(self, *, wait: Seconds = 30) -> Iterator[Lease]:
+        """See `Semaphore.hold`. A thread cannot be cancelled: call `lease.check()` between its steps."""
+        lease = self._client._thread.run(self._semaphore._acquire(wait))
+        try:
+            yield lease
+        finally:
+            was_held = self._client._thread.run(lease._release())
+        if not was_held:
+            lease.check()
+
+
+class BlockingLock(BlockingSemaphore):
+    """As `Lock`."""
+
+    def __init__(self, client: BlockingClient, name: str | bytes, *, ttl: Seconds = 10) -> None:
+        self._semaphore = Lock(_inner(client), name, ttl=ttl)
+        self._client = client
+
+
+class BlockingRateLimit:
+    """As `RateLimit`."""
+
+    def __init__(self, client: BlockingClient, *, prefix: str | bytes, limit: int, per: Seconds) -> None:
+        self._limit = RateLimit(_inner(client), prefix=prefix, limit=limit, per=per)
+        self._client = client
+
+    def take(self, key: Key = "", cost: int = 1) -> Decision:
+        """See `RateLimit.take`."""
+        return self._client._thread.run(self._limit.take(key, cost))

@@ -1,0 +1,108 @@
+"""`@cached`: keeps the results of a function by its arguments."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import inspect
+import json
+from collections.abc import Callable
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, ParamSpec, Protocol, TypeVar, Unpack, cast
+from uuid import UUID
+
+from holdfast._protocol.argument_types import invalid, wrong_type
+from holdfast.blocking import BlockingClient
+from holdfast.client import Client
+from holdfast.patterns._arguments import Key, Seconds, full_key, name_of
+from holdfast.patterns._blocking import BlockingCached
+from holdfast.patterns._cached import Cached, Options
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+
+READABLE_MAX: Final = 200  # longer arguments are hashed
+
+
+class CachedFunction(Protocol[P, R_co]):
+    """The function, with `invalidate` for the result of the same arguments. Await that too if it is async."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+
+
+def cached(
+    client: Client | BlockingClient | Callable[[], Client | BlockingClient],
+    *,
+    ttl: Seconds,
+    prefix: str | bytes | None = None,
+    key: Callable[..., Key] | None = None,
+    **options: Unpack[Options],
+) -> Callable[[Callable[P, R_co]], CachedFunction[P, R_co]]:
+    """Makes a function the loader of a `Cached`. An async function needs an async client.
+
+    Args:
+        client: or a function that returns it, if it is connected later or in each worker.
+        ttl: as for `Cached`.
+        prefix: default: the function's module and name.
+        key: receives the arguments and returns their key. Needed for methods, and for other arguments than
+            numbers, text, dates, UUIDs, enums, and lists and dicts of them.
+        **options: as for `Cached`.
+    """
+
+    def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:
+        name, signature = getattr(function, "__qualname__", "<>"), inspect.signature(function)
+        if prefix is None and "<" in name:
+            raise invalid("prefix", f"is needed, because several functions may be called {name}")
+        start = name_of(f"{function.__module__}.{name}/" if prefix is None else prefix, "prefix")
+        is_async = inspect.iscoroutinefunction(function)
+
+        @functools.lru_cache(maxsize=8)
+        def cache_of(connected: Any) -> Any:
+            kind: Any = Cached if is_async else BlockingCached
+            return kind(connected, prefix=start, load=function, ttl=ttl, **options)
+
+        def cache() -> Any:
+            return cache_of(client() if callable(client) else client)
+
+        def key_of(args: Any, kwargs: Any) -> Key:
+            bound = signature.bind(*args, **kwargs)
+            bound.apply_defaults()
+            if key is not None:
+                return key(*bound.args, **bound.kwargs)
+            text = ",".join(map(_text, bound.arguments.values()))
+            return text if len(text) <= READABLE_MAX else hashlib.sha256(text.encode()).hexdigest()
+
+        def fetch(args: Any, kwargs: Any) -> Any:
+            call = functools.partial(function, *args, **kwargs)
+            return cache()._fetch(full_key(start, key_of(args, kwargs)), call)
+
+        async def awaiting(*args: Any, **kwargs: Any) -> Any:
+            return (await fetch(args, kwargs)).value
+
+        wrapper: Any = awaiting if is_async else lambda *args, **kwargs: fetch(args, kwargs).value
+        functools.update_wrapper(wrapper, function)
+        wrapper.invalidate = lambda *args, **kwargs: cache().invalidate(key_of(args, kwargs))
+        if not callable(client):
+            cache()  # reports wrong arguments now
+        return cast("CachedFunction[P, R_co]", wrapper)
+
+    return decorate
+
+
+def _text(value: object) -> str:
+    """The same in every process, and different for different values."""
+    if isinstance(value, Enum):
+        return f"{type(value).__name__}({_text(value.value)})"
+    if value is None or isinstance(value, str | int | float):
+        return json.dumps(value)
+    if isinstance(value, bytes | UUID | Decimal | date | time | timedelta):
+        return f"{type(value).__name__}({value!s})"
+    if isinstance(value, list | tuple):
+        return f"[{','.join(map(_text, value))}]"
+    if isinstance(value, dict | set | frozenset):
+        items = value.items() if isinstance(value, dict) else value
+        return f"{type(value).__name__}({','.join(sorted(map(_text, items)))})"
+    raise wrong_type("key", "arguments that name a value, or `@cached(key=...)`", value)

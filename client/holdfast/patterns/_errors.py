@@ -1,0 +1,43 @@
+"""The errors of the patterns. Those of the cluster and of wrong arguments are in `holdfast.errors`."""
+
+from __future__ import annotations
+
+
+class PatternError(Exception):
+    """Base class."""
+
+
+class LoadError(PatternError):
+    """No value is cached, and none could be loaded. `__cause__` is the loader's exception, if it raised."""
+
+
+class LoadTimeoutError(LoadError, TimeoutError):
+    """The load took longer than `load_timeout`, or waited so long for others."""
+
+
+class CircuitOpenError(LoadError):
+    """The loader was not called, because it has just failed several times in a row."""
+
+
+class BadValueError(LoadError):
+    """The serializer refuses the loaded value, or it has more than 1 MiB."""
+
+
+class StoreError(PatternError):
+    """`store` raised `__cause__`, or took too long. The database may have the new value or the old one."""
+
+
+class InvalidationError(PatternError):
+    """The cluster did not confirm an invalidation, so it may serve the old value. Call `invalidate` again."""
+
+
+class NamespaceEvictsError(PatternError):
+    """The namespace evicts keys, so it could lose a lock or a count."""
+
+
+class LockTimeoutError(PatternError, TimeoutError):
+    """Others held the lock, or all permits, for the whole time."""
+
+
+class LeaseLostError(PatternError):
+    """The lock or permit could not be renewed in time. Somebody else may have it."""

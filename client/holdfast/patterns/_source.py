@@ -1,0 +1,129 @@
+"""Protects what is behind a cache: a circuit breaker, a concurrency limit and a timeout around its calls."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import inspect
+import queue
+import threading
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final
+
+from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
+
+THREAD_IDLE_S: Final = 60.0
+
+
+class Threads:
+    """Runs plain functions beside the event loop.
+
+    Unlike an executor's, its threads are daemons: a call that hangs does not keep the program from ending.
+    """
+
+    def __init__(self) -> None:
+        self._jobs: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._idle = threading.Semaphore(0)
+
+    async def call(self, function: Callable[[], Any], ended: Callable[[], None] = lambda: None) -> Any:
+        """Calls a function of either kind. ended: called at its end; a thread outlasts a cancel."""
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+        done: asyncio.Future[tuple[Any, Exception | None]] = loop.create_future()
+
+        def job() -> None:
+            outcome: tuple[Any, Exception | None]
+            try:
+                outcome = context.run(function), None
+            except BaseException as problem:  # noqa: BLE001 - the caller receives it
+                outcome = None, problem if isinstance(problem, Exception) else RuntimeError(repr(problem))
+            self._idle.release()
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(done.set_result, outcome)
+
+        try:
+            if inspect.iscoroutinefunction(function):
+                done.cancel()
+                return await function()
+            self._jobs.put(job)
+            if not self._idle.acquire(blocking=False):
+                threading.Thread(target=self._work, name="holdfast-load", daemon=True).start()
+            result, problem = await asyncio.shield(done)
+            if problem is not None:
+                raise problem
+            return await result if inspect.isawaitable(result) else result
+        finally:
+            done.add_done_callback(lambda _: ended())
+
+    def _work(self) -> None:
+        while True:
+            try:
+                self._jobs.get(timeout=THREAD_IDLE_S)()
+            except queue.Empty:
+                if self._idle.acquire(blocking=False):
+                    return
+
+
+class Source:
+    """The breaker opens for all keys when loads of `failures` different keys have failed in a row.
+
+    It opens for one key when that has failed so often, so one bad row does not stop the others. While it is
+    open, one probe passes in each pause. A success closes it.
+    """
+
+    def __init__(
+        self, clock_ms: Callable[[], float], concurrency: int, timeout_ms: int, failures: int, pause_ms: int
+    ) -> None:
+        self.threads = Threads()
+        self.slots = asyncio.Semaphore(concurrency)
+        self.timeout_s = timeout_ms / 1000
+        self._clock_ms = clock_ms
+        self._failures_max = failures
+        self._pause_ms = pause_ms
+        self._failed: Counter[bytes] = Counter()
+        self._last = ""
+        self._probe_at = 0.0
+
+    def _is_open(self, key: bytes) -> bool:
+        return max(len(self._failed), self._failed[key]) >= self._failures_max
+
+    def refusal(self, key: bytes) -> CircuitOpenError | None:
+        """Why the key may not be loaded now."""
+        left_s = (self._probe_at - self._clock_ms()) / 1000
+        if left_s <= 0 or not self._is_open(key):
+            return None
+        return CircuitOpenError(
+            f"{key!r} is not loaded for another {left_s:.1f} s; the last failure: {self._last}"
+        )
+
+    async def load(self, key: bytes, function: Callable[[], Any]) -> Any:
+        """Raises LoadError."""
+        try:
+            async with asyncio.timeout(self.timeout_s):
+                await self.slots.acquire()
+        except TimeoutError:
+            message = f"the load of {key!r} waited {self.timeout_s:g} s for others: see `concurrency`"
+            raise self._failure(key, LoadTimeoutError(message)) from None
+        if refusal := self.refusal(key):
+            self.slots.release()
+            raise refusal
+        if self._is_open(key):
+            self._probe_at = self._clock_ms() + self._pause_ms
+        try:
+            async with asyncio.timeout(self.timeout_s) as limit:
+                value = await self.threads.call(function, self.slots.release)
+        except Exception as problem:
+            if limit.expired():
+                late = LoadTimeoutError(f"the load of {key!r} took more than {self.timeout_s:g} s")
+                raise self._failure(key, late) from None
+            raise self._failure(key, LoadError(f"the load of {key!r} raised {problem!r}")) from problem
+        self._failed.clear()
+        return value
+
+    def _failure(self, key: bytes, problem: LoadError) -> LoadError:
+        if not self._is_open(key):
+            self._failed[key] += 1
+            self._probe_at = self._clock_ms() + self._pause_ms
+        self._last = str(problem)
+        return problem

@@ -1,0 +1,68 @@
+"""How cached values are stored: as their serializer makes them, so that any client can read them.
+
+Values that begin with RESERVED are marks. A serialized value that begins so gets the mark ESCAPED.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Callable
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from holdfast.keys import VALUE_BYTES_MAX
+from holdfast.patterns._errors import BadValueError
+
+V = TypeVar("V")
+
+RESERVED: Final = b"\0holdfast:"
+LOADING: Final = RESERVED + b"loading"
+ABSENT: Final = RESERVED + b"absent"
+ESCAPED: Final = RESERVED + b"value:"
+
+
+class Serializer(NamedTuple, Generic[V]):
+    """Two functions, such as `Serializer(Model.model_dump_json, Model.model_validate_json)`."""
+
+    dumps: Callable[[V], bytes | str]
+    loads: Callable[[bytes], V]
+
+
+def _as_bytes(value: bytes) -> bytes:
+    return bytes(memoryview(value))
+
+
+JSON: Final[Serializer[Any]] = Serializer(
+    json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode, json.loads
+)
+TEXT: Final[Serializer[str]] = Serializer(str.encode, bytes.decode)
+BYTES: Final[Serializer[bytes]] = Serializer(_as_bytes, bytes)
+
+
+def stored(serializer: Serializer[V], value: V | None, key: bytes) -> bytes:
+    """Raises BadValueError."""
+    if value is None:
+        return ABSENT
+    try:
+        made = serializer.dumps(value)
+        data = made.encode() if isinstance(made, str) else _as_bytes(made)
+        serializer.loads(data)  # otherwise every reader would load it again
+    except Exception as problem:
+        message = f"the {type(value).__name__} for {key!r} cannot be serialized ({problem}): convert it"
+        raise BadValueError(f"{message}, or pass another `serializer`") from problem
+    data = ESCAPED + data if data.startswith(RESERVED) else data
+    if len(data) > VALUE_BYTES_MAX:
+        raise BadValueError(
+            f"the value for {key!r} has {len(data)} bytes, at most {VALUE_BYTES_MAX}: cache its parts"
+        )
+    return data
+
+
+def value_of(serializer: Serializer[V], data: bytes) -> V | None:
+    """Raises what the serializer raises."""
+    return None if data == ABSENT else serializer.loads(data.removeprefix(ESCAPED))
+
+
+def jittered(ttl_ms: int, key: bytes, jitter: float) -> int:
+    """It depends only on the key, so that a reader can tell a value's age from its time to live."""
+    return max(10, round(ttl_ms * (1 + jitter * (zlib.crc32(key) / 2**31 - 1))))

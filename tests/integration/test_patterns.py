@@ -1,0 +1,171 @@
+"""The patterns, `holdfast warm` and the example, with real nodes and a real database."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import holdfast
+import pytest
+import sqlalchemy as sql
+from holdfast.patterns import (
+    BlockingCached,
+    BlockingLock,
+    BlockingRateLimit,
+    LoadError,
+    NamespaceEvictsError,
+    StoreError,
+)
+from holdfast_chaos.cluster.layout import free_ports
+
+from examples.settings_service import postgres
+from examples.settings_service.__main__ import fill
+from examples.settings_service.service import Devices
+from tests.integration.chaos_runs import proofs_of_valid_run
+from tests.integration.process_cluster import eventually, running
+from tests.integration.secured_cluster import command
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("patterns")) as started:
+        command(started, "namespace create locks --noevict")
+        yield started
+
+
+@pytest.fixture
+def client(cluster):
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as connected:
+        connected.delete_range(prefix="")
+        yield connected
+
+
+@pytest.fixture(scope="module")
+def server():
+    if not postgres.IS_INSTALLED:
+        pytest.skip("PostgreSQL is not installed, so only SQLite is tested: apt-get install postgresql")
+    with postgres.Postgres() as started:
+        fill(started.url, 300)
+        yield started
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def url(request, tmp_path):
+    if request.param == "postgresql":
+        return request.getfixturevalue("server").url
+    fill(found := f"sqlite:///{tmp_path}/db", 300)
+    return found
+
+
+def test_a_database_that_is_down_or_read_only(client, server):
+    """Cached rows are served; other reads and writes get their typed errors; all recovers."""
+    db = Devices(server.url)
+    store = lambda device, value: db.update(device, "setting_0", value)
+    rows = BlockingCached(
+        client, prefix="d/", load=db.select, store=store, ttl=0.05, stale_for=600, breaker_pause=0.01
+    )
+    rows.write(1, "on")
+    assert rows.get(1)["settings"]["setting_0"] == "on"
+    server.stop()
+    eventually(lambda: rows.fetch(1).stale and rows.counts["failures"], "a failed refresh")
+    with pytest.raises(LoadError) as failed:
+        rows.get(2)
+    assert isinstance(failed.value.__cause__, sql.exc.OperationalError)
+    server.start("-c default_transaction_read_only=on")
+    with pytest.raises(StoreError, match="read-only"):
+        rows.write(1, "off")
+    assert rows.get(1)["settings"]["setting_0"] == "on"
+    rows.settled()
+    db.engine.dispose()
+
+
+def test_a_process_is_killed_while_it_loads(cluster, client):
+    """The next one loads."""
+    program = (
+        "import holdfast, holdfast.patterns as p, os, sys\n"
+        "p.BlockingCached(holdfast.connect_blocking(sys.argv[1], timeout_s=30), prefix='k/', ttl=9,"
+        " load=lambda _: os.kill(os.getpid(), 9)).get(1)"
+    )
+    assert subprocess.call([sys.executable, "-c", program, cluster.endpoints]) == -signal.SIGKILL
+    assert BlockingCached(client, prefix="k/", load=str, ttl=9).get(1) == "1"
+
+
+def test_locks_and_limits_are_exact_while_the_leader_is_killed(cluster, client):
+    """They refuse a namespace that evicts."""
+    with pytest.raises(NamespaceEvictsError, match="--noevict"):
+        BlockingLock(client, "lock").hold().__enter__()
+    with holdfast.connect_blocking(cluster.endpoints, namespace="locks", timeout_s=30) as safe:
+        lock, limit = (
+            BlockingLock(safe, "lock", ttl=60),
+            BlockingRateLimit(safe, prefix="r/", limit=50, per=600),
+        )
+        leader = cluster.leader(safe._client._backend.map.locate("locks", b"lock").group)
+
+        def work(number):
+            with lock.hold(wait=100):
+                count = int(safe.get("count").value or 0)
+                if number == 10:
+                    leader.kill()
+                safe.put("count", str(count + 1))
+            return limit.take("user", 2)
+
+        with ThreadPoolExecutor(4) as pool:
+            decisions = list(pool.map(work, range(40)))
+        assert (safe.get("count").value, sum(map(bool, decisions))) == (b"40", 25)
+        assert 400 < limit.take("user").retry_after_s <= 600
+    cluster.start()
+
+
+def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client, url, tmp_path):
+    """`Cached` takes the rows as fresh."""
+    client.put("d/299", '"newer"')
+    query, state = "SELECT id, name || ':a 5%' AS name FROM devices;", tmp_path / "state"
+    words = ["warm", "--database", url, "--query", query, "--prefix", "d/", "--ttl", "10m", "--state", state]
+    words = [sys.executable, "-m", "holdfast.cli", *words, "--endpoints", cluster.endpoints, "-o", "json"]
+    with subprocess.Popen([*words, "--rate", "2"]) as first:
+        eventually(lambda: state.exists() or first.poll(), "progress")
+        first.kill()
+    assert sum(json.loads(subprocess.check_output(words)).values()) < 300
+    rows = BlockingCached(client, prefix="d/", load=pytest.fail, ttl=600)
+    assert rows.get_many(range(300)) == [
+        *({"id": n, "name": f"sensor {n}:a 5%"} for n in range(299)),
+        "newer",
+    ]
+    assert not state.exists()
+
+
+def test_warming_from_a_file_and_a_cluster(cluster, client, tmp_path):
+    """Keys keep their time to live."""
+    (tmp_path / "rows.csv").write_text("key;value;ttl\n" + "".join(f"{n};v{n};1h\n" for n in range(300)))
+    assert (
+        command(cluster, f"warm --file {tmp_path}/rows.csv --prefix f/ -n locks --rate 9000")["added"] == 300
+    )
+    client.put("f/7", "newer")
+    counts = command(cluster, f"warm --cluster {cluster.endpoints} --from-namespace locks --prefix f/")
+    assert counts == {"added": 299, "present": 1, "bad": 0}
+    assert (client.get("f/7").value, client.get("f/8").ttl_ms // 600_000) == (b"newer", 5)
+
+
+@pytest.mark.slow
+def test_the_example_spares_its_database(tmp_path):
+    """And draws its plot."""
+    options = f"--devices 5 --rate 50 --seconds 4 --base-port {free_ports(3)[0]} --plot {tmp_path}/plot.png"
+    out = subprocess.check_output(
+        [sys.executable, "-m", "examples.settings_service", *options.split()], text=True
+    )
+    without, cached = map(float, re.findall(r"([\d.]+) queries/s", out))
+    assert cached < without / 5
+    assert (tmp_path / "plot.png").read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_no_invalidation_is_lost_under_faults(tmp_path):
+    """And no read is older than its bound."""
+    assert proofs_of_valid_run(
+        tmp_path / "run", "--workload cache --nemesis isolate-leader,reshape,kill-leader"
+    )

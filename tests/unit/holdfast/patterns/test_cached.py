@@ -1,0 +1,313 @@
+"""`Cached` on the fake. Several objects on one client behave as several processes."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import random
+import threading
+
+import pytest
+from holdfast import InvalidError, Outcome, Reason
+from holdfast.patterns import (
+    BYTES,
+    BadValueError,
+    BlockingCached,
+    Cached,
+    CircuitOpenError,
+    InvalidationError,
+    LoadError,
+    LoadTimeoutError,
+    StoreError,
+    _cached,
+    _leases,
+    _loads,
+    _values,
+    cached,
+)  # fmt: skip
+from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
+
+
+@pytest.fixture(autouse=True)
+def no_pauses(monkeypatch):
+    monkeypatch.setattr(_cached, "REFRESH_SPREAD_S", 0)
+    monkeypatch.setattr(_leases, "PAUSE_S_MIN", 0)
+
+
+def in_loop(test):
+    return functools.wraps(test)(lambda **arguments: asyncio.run(test(**arguments)))
+
+
+class Database:
+    """Every key has the same row. A load reads it, and returns when `may_end` is set."""
+
+    def __init__(self, row="old"):
+        self.row, self.loads, self.client = row, 0, FakeClient()
+        self.has_read, self.may_end = asyncio.Event(), asyncio.Event()
+        self.may_end.set()
+
+    async def load(self, _):
+        row, self.loads = self.row, self.loads + 1
+        self.has_read.set()
+        await self.may_end.wait()
+        if isinstance(row, Exception):
+            raise row
+        return row
+
+    def cache(self, **options):
+        return Cached(
+            self.client, **{"prefix": "r/", "load": self.load, "ttl": 60, "stale_for": 600, **options}
+        )
+
+    async def begin_load(self, cache):
+        self.may_end.clear()
+        self.has_read.clear()
+        task = asyncio.create_task(cache.get(1))
+        await self.has_read.wait()
+        return task
+
+
+@in_loop
+async def test_many_processes_load_once_at_a_miss_and_once_at_expiry():
+    """Meanwhile they get the stale value with its age."""
+    db = Database()
+    caches = [db.cache() for _ in range(10)]
+    assert await asyncio.gather(*(cache.get(1) for cache in caches * 5)) == ["old"] * 50
+    db.row = "new"
+    db.client.advance(70_000)
+    assert set(await asyncio.gather(*(cache.fetch(1) for cache in caches * 5))) == {
+        ("old", "cluster", 70, True)
+    }
+    await asyncio.gather(*(cache.settled() for cache in caches))
+    assert (await caches[0].fetch(1), db.loads) == (("new", "cluster", 0, False), 2)
+
+
+@pytest.mark.parametrize("is_refresh", [False, True])
+@pytest.mark.parametrize("change", ["invalidate", "invalidate_all", "put"])
+@in_loop
+async def test_a_change_during_a_load_wins(is_refresh, change):
+    """Also for a caller of the loading process that comes after the change."""
+    db = Database()
+    loading, other = db.cache(), db.cache()
+    if is_refresh:
+        await loading.get(1)
+        db.client.advance(70_000)
+    first = await db.begin_load(loading)
+    db.row = "new"
+    await {"invalidate": lambda: other.invalidate(1), "put": lambda: db.client.put("r/1", '"new"')}.get(
+        change, other.invalidate_all
+    )()
+    later = asyncio.create_task(loading.get(1))
+    await db.client.get_many(["gives it time to join"])
+    db.may_end.set()
+    assert (await first, await later) == ("old", "new")
+    await loading.settled()
+    assert await other.get(1) == "new"
+
+
+async def outdated_reads(seed, monkeypatch):
+    """Readers, writers, evictions, lost answers and time, with random delays before and after each step."""
+    rng, client, state = random.Random(seed), FakeClient(), {"row": 0, "ended": 0, "outdated": 0}
+
+    async def delay():
+        for _ in range(int(40 * rng.random() ** 3)):
+            await asyncio.sleep(0)
+
+    async def delayed(*arguments):
+        await delay()
+        try:
+            return await FakeBackend._carry_out(client.backend, *arguments)
+        finally:
+            await delay()
+
+    async def load(_):
+        row = state["row"]
+        await delay()
+        return row
+
+    async def act(cache):
+        for _ in range(12):
+            least, chance = state["ended"], rng.random()
+            if chance < 0.6:
+                is_outdated = await cache.get(1) < least
+                state["outdated"] += is_outdated
+            elif chance < 0.8:
+                async with cache.writing(1):
+                    state["row"] = row = state["row"] + 1
+                state["ended"] = max(state["ended"], row)
+            elif chance < 0.85:
+                client.evict("r/1")
+            else:
+                client.fail_next("compare_and_set", Outcome.UNKNOWN, happened=rng.random() < 0.5)
+
+    monkeypatch.setattr(client.backend, "_carry_out", delayed)
+    caches = [Cached(client, prefix="r/", load=load, ttl=1, stale_for=60) for _ in range(2)]
+    work = asyncio.gather(*map(act, caches * 2))
+    while not work.done():
+        client.advance(20)
+        await asyncio.sleep(0)
+    await work
+    return state["outdated"]
+
+
+def test_no_schedule_serves_a_row_from_before_a_finished_write(monkeypatch):
+    """The same schedules find a store without a condition."""
+    assert not any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))
+    blindly = lambda self, key, _, data, ttl_ms: self._client.put(key, data, ttl_ms=ttl_ms)
+    monkeypatch.setattr(_loads.Loads, "_replace", blindly)
+    assert any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))
+
+
+@in_loop
+async def test_another_process_takes_over_from_one_that_died():
+    """When its mark has expired."""
+    db = Database()
+    dying = db.cache()
+    await db.begin_load(dying)
+    for task in dying._tasks:
+        task.cancel()
+    db.may_end.set()
+    db.client.advance(_loads.CLAIM_MS)
+    assert (await db.cache().get(1), db.loads) == ("old", 2)
+
+
+@in_loop
+async def test_only_probes_reach_a_database_that_is_down():
+    """Stale values are served for the whole minute, and a probe ends the outage."""
+    db = Database()
+    cache = db.cache()
+    await cache.get_many(range(20))
+    db.row, db.loads = ConnectionError("down"), 0
+    db.client.advance(70_000)
+    for _ in range(60):
+        assert await cache.get_many(range(20)) == ["old"] * 20
+        await cache.settled()
+        db.client.advance(999)
+    assert 10 <= db.loads <= 5 + 12
+    db.row = "new"
+    db.client.advance(5000)
+    assert [await cache.get(99), await cache.get(98)] == ["new"] * 2
+
+
+@in_loop
+async def test_one_bad_row_does_not_stop_the_others():
+    """Its breaker opens, and the error has the cause."""
+    cache = Cached(FakeClient(), prefix="r/", load=lambda key: 1 / key, ttl=60)
+    for _ in range(5):
+        with pytest.raises(LoadError, match="raised ZeroDivisionError"):
+            await cache.get(0)
+    with pytest.raises(CircuitOpenError):
+        await cache.get(0)
+    assert await cache.get(2) == 0.5
+
+
+@pytest.mark.parametrize("row", [{1}, float("nan"), b"bytes", "x" * 2**20], ids=type)
+@in_loop
+async def test_a_value_that_cannot_be_stored_is_refused(row):
+    """No mark stays behind."""
+    db = Database(row)
+    with pytest.raises(BadValueError):
+        await db.cache().get(1)
+    assert not await db.client.get("r/1")
+
+
+@pytest.mark.parametrize("row", [None, b"", _values.LOADING, _values.ABSENT, _values.ESCAPED + b"x"])
+@in_loop
+async def test_nothing_is_kept_briefly_and_no_value_is_taken_for_a_mark(row):
+    """Values that look like marks are escaped."""
+    db = Database(row)
+    cache = db.cache(serializer=BYTES)
+    assert (await cache.get(1), await cache.get(1), db.loads) == (row, row, 1)
+    db.client.advance(5000)
+    assert (await cache.get(1), db.loads) == (row, 2 if row is None else 1)
+
+
+@in_loop
+async def test_values_expire_at_different_times_and_are_refreshed_early():
+    """Bytes of another serializer count as missing."""
+    db = Database()
+    cache = db.cache(stale_for=0)
+    await db.client.put("r/1", b"\xff")
+    await cache.warm(range(50), rate=10**6)
+    ttls = {item.key: item.ttl_ms async for item in db.client.scan()}
+    assert 54_000 <= min(ttls.values()) < 56_000 < 64_000 < max(ttls.values()) <= 66_000
+    db.client.advance(ttls[b"r/1"] - 1000)
+    assert not (await cache.fetch(1)).stale
+    await cache.settled()
+    assert db.loads == 51
+
+
+@in_loop
+async def test_without_the_cluster_reads_go_on_and_invalidations_say_so():
+    """The cluster is asked again after a moment."""
+    db = Database()
+    cache = db.cache()
+    db.client.fail_next("get", Reason.NO_QUORUM)
+    db.client.fail_next("delete", Outcome.UNKNOWN)
+    assert (await cache.fetch(1)).source == "loader"
+    with pytest.raises(InvalidationError):
+        await cache.invalidate(1)
+    db.client.advance(_loads.OUTAGE_MS)
+    assert [(await cache.fetch(1)).source for _ in range(2)] == ["loader", "cluster"]
+
+
+def test_a_thread_that_hangs_keeps_its_place_and_a_late_store_still_invalidates():
+    """So a slow database never has more calls than `concurrency`."""
+    may_end, calls = threading.Event(), []
+    hang = lambda *arguments: calls.append(arguments) or may_end.wait()
+    with FakeBlockingClient() as client:
+        cache = BlockingCached(
+            client, prefix="r/", load=hang, store=hang, ttl=60, load_timeout=0.05, concurrency=2
+        )
+        client.put("r/9", "1")
+        with pytest.raises(StoreError):
+            cache.write(9, 2)
+        for key, text in ((1, "took more"), (2, "waited")):
+            with pytest.raises(LoadTimeoutError, match=text):
+                cache.get(key)
+        may_end.set()
+        cache.settled()
+        assert (2,) not in calls
+        assert not client.get("r/9")
+
+
+def test_the_decorator_tells_arguments_apart():
+    """But not the ways to pass the same ones."""
+    calls = []
+    with FakeBlockingClient() as client:
+
+        @cached(lambda: client, ttl=60, prefix="f/")
+        def count(a, b=0):
+            calls.append((a, b))
+            return len(calls)
+
+        assert [count(1), count(a=1, b=0), count("1"), count(True), count([1, 0]), count("x" * 5000)] == [
+            1,
+            1,
+            2,
+            3,
+            4,
+            5,
+        ]
+        count.invalidate(1)
+        assert count(1) == 6
+        with pytest.raises(InvalidError, match="key="):
+            count(object())
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"ttl": 0},
+        {"ttl": "1m"},
+        {"prefix": ""},
+        {"load": None},
+        {"jitter": 10},
+        {"serializer": "json"},
+        {"concurrency": 0},
+    ],
+)
+def test_a_wrong_argument_is_named(wrong):
+    """When the cache is made."""
+    with pytest.raises(InvalidError, match=next(iter(wrong))):
+        Database().cache(**wrong)
