@@ -52,6 +52,8 @@ chaos-upgrade: setup ## RELEASE=5b9dee7 to this checkout, back, forward, finaliz
 	  --in-order --no-errors --deadline 5 --workload counter --rate 300 $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-cache: setup ## Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
+chaos-fleet: setup ## device documents under the same faults and moves, on four nodes: CHAOS_SECONDS=90
+	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 15 min (ROWS=put-256,...: a part; ARGS=--help; needs Go)
@@ -63,4 +65,4 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 	@PYTHON="$(PYTHON)" .ci/venv
 
 .PHONY: help setup run test coverage check lint types format proto docs sim sim-planted chaos chaos-hosts chaos-upgrade \
-  bench bench-scale chaos-cache example
+  bench bench-scale chaos-cache chaos-fleet example

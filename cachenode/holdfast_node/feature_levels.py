@@ -22,13 +22,18 @@ FEATURES: Final = {
         "nodes can join with a peer port of their choice",
     ),
     2: ("users, roles and API tokens", "authors of changes", "restoring backups"),
-    3: ("gets and puts travel and are stored as columns, which takes less CPU", "near caches follow watches"),
+    3: (
+        "gets and puts travel and are stored as columns, which takes less CPU",
+        "near caches follow watches",
+        "device documents",
+    ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
 LEVEL_MAX: Final = max(FEATURES)
 ACCESS_LEVEL: Final = 2
 COLUMNS_LEVEL: Final = 3
+DEVICES_LEVEL: Final = 3
 
 
 def known(level: int) -> int:

@@ -57,6 +57,7 @@ from holdfast_node.rpc.access import pages
 from holdfast_node.rpc.access.callers import NodeProofs
 from holdfast_node.rpc.backup.service import BackupService
 from holdfast_node.rpc.cache_service import CacheService
+from holdfast_node.rpc.devices.service import DevicesService
 from holdfast_node.rpc.forward import Forwarder
 from holdfast_node.rpc.interceptors import Guard
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
@@ -351,6 +352,7 @@ class NodeParts:
             (
                 self._cache.handler(),
                 WatchService(self._served).handler(),
+                DevicesService(self._served, self._core, self._cache.unary, self._forwarder).handler(),
                 PlacementService(self._served, self._node, self._core, self._forwarder).handler(),
                 AccessService(self._served, access).handler(),
                 BackupService(self._served, self._core, access).handler(),

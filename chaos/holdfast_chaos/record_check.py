@@ -27,7 +27,7 @@ from holdfast_chaos.checkers import (
     values,
     watches,
 )
-from holdfast_chaos.checkers.services import cache
+from holdfast_chaos.checkers.services import cache, fleet
 from holdfast_chaos.checkers.watch_notes import changes_of, gone, stuck, watches_of
 from holdfast_chaos.history.operation import Operation, notes, pair
 from holdfast_chaos.history.record import Event, Header, Record
@@ -120,6 +120,7 @@ _CHECKERS: Final[dict[str, Callable[[Case], CheckResult]]] = {
     "ttl": _ttl,
     "replicas": lambda case: replicas.check(case.notes),
     "availability": _availability,
+    "fleet": lambda case: fleet.check(case.notes),
     "cache": lambda case: cache.check(case.notes),
     "calls": lambda case: calls.check(case.operations),
     "labels": lambda case: labels.check(case.notes),
@@ -135,6 +136,7 @@ WORKLOADS: Final[dict[str, tuple[str, ...]]] = {
     "watch": ("watch", "values", "guarantees"),
     "ttl": ("ttl", "linearizability", "values", "guarantees"),
     "txn": ("units", "values", "guarantees"),
+    "fleet": ("fleet", "linearizability", "values", "guarantees"),
     "cache": ("cache", "linearizability", "values", "guarantees"),
     "device": ("linearizability", "values", "guarantees"),
 }

@@ -43,6 +43,7 @@ from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
 from holdfast_chaos.workloads.cache_users import CacheUsers
 from holdfast_chaos.workloads.client import TIMEOUT_S
 from holdfast_chaos.workloads.client_pool import ClientPool
+from holdfast_chaos.workloads.fleet_users import FleetUsers
 from holdfast_chaos.workloads.label_operator import LabelOperator
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
@@ -60,7 +61,7 @@ QUIET_S: Final = 3.0
 """Time without faults at the end of a run, at least."""
 CONTROLLED_NODE: Final = ("-m", "holdfast_chaos.node")
 WATCHERS: Final = 4
-USERS: Final[dict[str, Any]] = {"cache": CacheUsers}
+USERS: Final[dict[str, Any]] = {"cache": CacheUsers, "fleet": FleetUsers}
 """By workload: who runs beside its clients."""
 # Small segments and a small budget, so that nodes rotate segments and take snapshots within a run.
 _SETTINGS: Final = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
@@ -193,6 +194,8 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
     async with cluster:
         await cluster.start(init=True)
         await cluster.admin.pause_planner()
+        if options.workload == "fleet":
+            await cluster.admin.stop_eviction()
         say(f"{options.nodes} nodes are ready; {len(plan)} faults in {options.seconds:g} s")
         with RecordFile(path, header) as file:
             recorder = Recorder(file)

@@ -27,6 +27,7 @@ from holdfast._network.settings import Tls
 from holdfast._process.home_loop import NoLoop, running_loop
 from holdfast._protocol.argument_types import real
 from holdfast.client import Client
+from holdfast.devices import BlockingDevices
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
@@ -180,6 +181,11 @@ class BlockingClient:
     delete_range = _blocking(Client.delete_range)
     scan = _iterating(Client.scan)
     watch = _opening(Client.watch)
+
+    @property
+    def devices(self) -> BlockingDevices:
+        """See `Client.devices`."""
+        return BlockingDevices(self)
 
     @property
     def namespace(self) -> str:

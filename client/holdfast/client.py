@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from holdfast._bulk.operations import BulkOperations, reading
 from holdfast._bulk.ranges import Backend
@@ -60,6 +60,9 @@ from holdfast.types import (
 )
 from holdfast.watch import Watch, WatchDriver
 
+if TYPE_CHECKING:
+    from holdfast.devices import Devices
+
 _BOUNDED = (None, Level.BOUNDED)
 
 
@@ -98,6 +101,13 @@ class Client(BulkOperations):
         self._near_hit: Callable[[bytes, int], Reading | None] | None = None
         levels = set(Level) - {Level.BOUNDED}
         self._gets: dict[Level, bytes] = {known: wire.get(known) for known in levels}
+
+    @property
+    def devices(self) -> Devices:
+        """The device documents of the namespace."""
+        from holdfast.devices import Devices, _remote  # most programs never load them
+
+        return Devices(self, _remote.RemoteDevices(self._backend))  # type: ignore[arg-type]  # a session
 
     # ---- one key ----
 

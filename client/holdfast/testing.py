@@ -27,7 +27,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from holdfast._blocking.loop_thread import LoopThread
@@ -39,6 +40,8 @@ from holdfast._protocol.arguments import key_bytes
 from holdfast._session.call import Answer
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
+from holdfast.devices import Devices
+from holdfast.devices._fake import FakeDevices
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
@@ -58,6 +61,7 @@ METHODS: Final = (
     "touch",
     "scan",
     "txn",
+    *(f"devices.{name}" for name in vars(Devices) if not name.startswith("_")),
 )
 
 
@@ -101,22 +105,28 @@ class FakeBackend:
 
     async def _carry_out(self, namespace: str, operation: wire.OperationMessage, level: int) -> Answer:
         await asyncio.sleep(0)  # operations submitted together are concurrent, as in the real client
-        if self.closed:
-            raise error(Reason.STOPPED, "the client is closed")
-        waiting = self.injections[_method(operation)]
-        injected = waiting.popleft() if waiting else None
-        if injected is not None and not injected.happened:
-            raise injected.failure
-        result = self.store.apply(operation, self.now_ms)
-        self.watches.deliver()
-        if injected is not None:
-            raise injected.failure
+        with self.calling(_method(operation)):
+            result = self.store.apply(operation, self.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
         index = self.store.revision
         start, end = self._shard(namespace).span()
         self.token.raise_to(TokenEntry(start, end, GROUP, index))
         return result, Served(Level(level or Level.LINEARIZABLE), NODE, index, 0)
+
+    @contextmanager
+    def calling(self, method: str) -> Iterator[None]:
+        """Raises the failure of `fail_next` before or after the block, and informs watches."""
+        if self.closed:
+            raise error(Reason.STOPPED, "the client is closed")
+        waiting = self.injections[method]
+        injected = waiting.popleft() if waiting else None
+        if injected is not None and not injected.happened:
+            raise injected.failure
+        yield
+        self.watches.deliver()
+        if injected is not None:
+            raise injected.failure
 
     @property
     def map(self) -> ShardMap:
@@ -152,6 +162,7 @@ class FakeWatches:
         self._store = store
         self._parts: list[WatchPart] = []
         self.compacted_below = 0
+        self.waiting: list[asyncio.Future[None]] = []  # watches of devices, for any change
 
     def start(self, watch: Watch) -> None:
         """Starts at the caller's point, with a snapshot, or with the next change."""
@@ -188,6 +199,12 @@ class FakeWatches:
         """Delivers new events to all watches."""
         for part in list(self._parts):
             self._deliver_to(part)
+        self._wake()
+
+    def _wake(self) -> None:
+        while self.waiting:
+            if not (waiter := self.waiting.pop()).done():
+                waiter.set_result(None)
 
     def _deliver_to(self, part: WatchPart) -> None:
         at = part.point.revision if part.point else 0
@@ -203,6 +220,7 @@ class FakeWatches:
 
     def close(self) -> None:
         """Ends all watches with reason STOPPED."""
+        self._wake()
         for part in list(self._parts):
             part.watch.fail(error(Reason.STOPPED, "the client was closed"))
 
@@ -231,6 +249,11 @@ class FakeClient(Client):
         )
         self._home = HomeLoop(may_move=True)  # tests run one event loop after the other
 
+    @property
+    def devices(self) -> Devices:
+        """As `Client.devices`."""
+        return Devices(self, FakeDevices(self.backend))
+
     def fail_next(
         self,
         method: str,
@@ -245,7 +268,7 @@ class FakeClient(Client):
             is lost
 
         Args:
-            method: name of the method, such as "put". "scan" includes scan_page.
+            method: name of the method, such as "put" or "devices.sync". "scan" includes scan_page.
             failure: the error to raise; or a reason, which raises a refused error; or an outcome.
             happened: the write takes effect nevertheless. Requires an unknown outcome.
             times: the number of calls that fail.

@@ -55,6 +55,7 @@ class Gateway:
         self._put = (b"v" * load.value_bytes, 0)
         self._rows: dict[int, list[int]] = {}  # the sequences in columns, by that of their first row
         self._timeout_ms = int(load.timeout_s * 1000)
+        self._puts: set[int] = set()  # those of `_rows` that are writes
         self._session = os.urandom(16)
         self._due = array("d", [0.0])  # by sequence; 0: answered
         self._oldest = 1  # the first sequence without an answer
@@ -117,6 +118,7 @@ class Gateway:
             return b""
         self._rows[sequences[0]] = sequences
         if kind == "put":
+            self._puts.add(sequences[0])
             not_after = int(time.time() * 1000) + self._timeout_ms
             body = wire.put_many(keys, [self._put] * len(keys), sequences, [not_after] * len(keys))
         else:
@@ -133,11 +135,12 @@ class Gateway:
             sequences = self._rows.pop(result.sequence)
             self.outstanding -= len(sequences)
             for sequence, revision in zip_longest(sequences, result.many.revisions[:]):
-                if revision:  # all keys exist
+                if revision or (revision == 0 and result.sequence not in self._puts):
                     taken(now - due[sequence])
                 else:
                     self.tally.reasons[Reason(result.error.reason or Reason.INTERNAL).name] += 1
                 due[sequence] = 0.0
+            self._puts.discard(result.sequence)
         if answers.HasField("token"):
             self._token.raise_to(wire.token_entry(answers.token))
         while self._oldest < len(due) and not due[self._oldest]:

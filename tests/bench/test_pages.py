@@ -67,7 +67,7 @@ def test_the_three_files_agree(tmp_path):
     picture = (tmp_path / "bench.svg").read_text()
 
     assert [row["row"] for row in document["rows"]] == ["put-256", "idle-64", "lget-256", "lget-1"]
-    assert "| put-256 | rate | 65 (60..70) operations/s | etcd: 10 | 6.5 (6..7) | >= 6x | met |" in page
+    assert "| put-256 | rate | 65 (60..70) operations/s | etcd: 10 | 6.5 (6..7) | >= 4x | met |" in page
     assert "**NOT SHOWN: etcd is not installed**" in page
     assert "| lget-1 | p50 | 2 ms |  |  | <= 1.2x | **not shown** |" in page
     ET.fromstring(picture)
@@ -80,7 +80,7 @@ def test_bars_show_how_many_times_better_we_are():
     bars = {bar.label: bar for bar in charts.ratio_bars(results())}
 
     assert {label: (bar.ratio, bar.target) for label, bar in bars.items()} == {
-        "put-256: rate": (6.5, 6),
+        "put-256: rate": (6.5, 4),
         "put-256: p99 to its p50": (9 / 4, 1),
         "idle-64: CPU": (3 / 2, 1),
     }

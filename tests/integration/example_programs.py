@@ -76,16 +76,30 @@ def build_node(home: Path) -> Programs:
     return Programs(["node", str(place / "first.js")], ["node", str(place / "watch.js")])
 
 
-def build_go(home: Path) -> Programs:
-    """Generates stubs and compiles, against the libraries of Debian."""
+def compile_go(home: Path, *folders: Path) -> None:
+    """Generates stubs and compiles the programs to home/bin, against the libraries of Debian."""
     tools = ("go", "protoc", "protoc-gen-go", "protoc-gen-go-grpc")
     has_library = (GO_LIBRARIES / "src/google.golang.org/grpc").exists()
     need(GO_PACKAGES, *map(shutil.which, tools), has_library)
     module = home / "src/fleet"
     shutil.copytree(EXAMPLES / "go", module)
-    run("protoc", *PROTOS, "--go_out=.", "--go-grpc_out=.", cwd=module)
+    for folder in folders:
+        shutil.copytree(folder, module / folder.name, dirs_exist_ok=True)
+    run("protoc", *PROTOS, "holdfast/v1/devices.proto", "--go_out=.", "--go-grpc_out=.", cwd=module)
     environment = {"GO111MODULE": "off", "GOPATH": f"{home}:{GO_LIBRARIES}", "GOFLAGS": ""}
-    run("go", "build", "-o", f"{home}/bin/", "./first", "./watch", cwd=module, environment=environment)
+    run(
+        "go",
+        "build",
+        "-o",
+        f"{home}/bin/",
+        *(f"./{each.name}" for each in folders),
+        cwd=module,
+        environment=environment,
+    )
+
+
+def build_go(home: Path) -> Programs:
+    compile_go(home, EXAMPLES / "go/first", EXAMPLES / "go/watch")
     repeats = ["env", "GRPC_GO_RETRY=on"]
     return Programs([*repeats, f"{home}/bin/first"], [*repeats, f"{home}/bin/watch"])
 

@@ -182,6 +182,7 @@ TO_MONITOR = {
     "GetPlanning",
     "ExplainPlanning",
     "GetUpgrade",
+    "ListHotKeys",
 }
 FURTHER = {
     "observer": TO_MONITOR,

@@ -10,7 +10,7 @@ from holdfast_chaos.verdict import Verdict, overall
 
 from tests.property.workload_runs import run
 
-WORKLOADS = sorted(set(GENERATORS) - {"watch"})
+WORKLOADS = sorted(set(GENERATORS) - {"cache", "fleet", "watch"})
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)

@@ -12,7 +12,7 @@ from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE, HASH_BYTES
 from holdfast.v1 import access_pb2 as pb
 
-from holdfast_node.access.table import ADMIN, ALL, BUILT_IN_ROLES, CALLER, MONITOR, READ, WRITE
+from holdfast_node.access.table import ADMIN, ALL, BUILT_IN_ROLES, CALLER, DEVICE, MONITOR, READ, WRITE
 from holdfast_node.cache.op import GET, INCREMENT, PUT, SCAN, Op
 
 
@@ -105,9 +105,12 @@ class Grants:
     def administers(self, namespace: str) -> bool:
         return self.is_admin or (ADMIN, namespace, b"") in self.rights
 
+    def is_device_in(self, namespace: str) -> bool:
+        return (DEVICE, namespace, b"") in self.rights or (DEVICE, ALL, b"") in self.rights
+
     def sees(self, namespace: str) -> bool:
         """Whether it may learn that the namespace exists, and where its shards are."""
-        return self.may_monitor or any(self.to_keys(namespace))
+        return self.may_monitor or any(self.to_keys(namespace)) or self.is_device_in(namespace)
 
 
 EVERYTHING = Grants("", BUILT_IN_ROLES["admin"].rights)

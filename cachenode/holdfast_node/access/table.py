@@ -23,6 +23,7 @@ ENABLED, RESTORE, RESTORED = "enabled", "restore", "restored"
 USER, ROLE, TOKEN, NAMESPACE = "user/", "role/", "token/", "namespace/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
 ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR
+DEVICE = pb.Right.PERMISSION_DEVICE
 ALL: Final = "*"
 CALLER: Final = b"{user}"
 NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")

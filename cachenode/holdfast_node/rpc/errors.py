@@ -24,6 +24,7 @@ from holdfast_node.rpc import convert
 from holdfast_node.v1 import frame_pb2 as private
 
 ERROR_KEY = "holdfast-error-bin"
+RETRY_KEY = "holdfast-retry-after-ms"  # as text, for clients that decode no error
 DETAILS_KEY = "grpc-status-details-bin"
 ERROR_TYPE_URL = "type.googleapis.com/holdfast.v1.Error"
 
@@ -87,6 +88,7 @@ def trailers(problem: HoldfastError, status: grpc.StatusCode | None = None) -> M
     return (
         (ERROR_KEY, _fitting(problem, ERROR_BYTES_MAX)),
         (DETAILS_KEY, details.SerializeToString()),
+        *([(RETRY_KEY, str(problem.retry_after_ms))] if problem.retry_after_ms else ()),
     )
 
 

@@ -15,7 +15,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
-from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, placement_pb2
+from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, devices_pb2, placement_pb2
 
 METHOD = "ServerReflectionInfo"
 OLD_SERVICE = "grpc.reflection.v1alpha.ServerReflection"
@@ -25,7 +25,7 @@ SERVICE = "grpc.reflection.v1.ServerReflection"
 def handlers() -> tuple[grpc.GenericRpcHandler[Any, Any], ...]:
     """The handlers of both versions, for all public services of a node."""
     pool = DescriptorPool()  # of its own: the default pool also has the messages between nodes
-    modules = (cache_pb2, placement_pb2, access_pb2, backup_pb2, health_pb2, reflection_pb2)
+    modules = (cache_pb2, devices_pb2, placement_pb2, access_pb2, backup_pb2, health_pb2, reflection_pb2)
     files = [module.DESCRIPTOR for module in modules]
     for file in files:
         _add(pool, file)

@@ -185,6 +185,11 @@ class Admin:
         """Stops the planner, so that only requested changes happen."""
         await self.call_until_answered("SetPlanning", pb.SetPlanningRequest(pause=POLICIES))
 
+    async def stop_eviction(self) -> None:
+        """Of the default namespace, so that it may hold device documents."""
+        request = pb.SetNamespaceRequest(name="default", eviction=pb.Namespace.EVICTION_NOEVICT)
+        await self.call_until_answered("SetNamespace", request)
+
     async def placement_group(self) -> Any:
         """The placement group, in the form of a shard in the map."""
         return (await self.call_until_answered("GetMap", pb.GetMapRequest())).placement

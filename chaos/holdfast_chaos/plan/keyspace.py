@@ -15,6 +15,7 @@ PREFIXES: Final[Mapping[str, str]] = {
     "register": "k",
     "session": "k",
     "cache": "k",
+    "fleet": "k",
     "txn": "u",
     "append": "list/",
     "set": "set/",

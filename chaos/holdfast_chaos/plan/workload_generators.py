@@ -249,6 +249,7 @@ GENERATORS: Final[dict[str, Callable[[random.Random, int, int], Generator]]] = {
     "txn": Txn,
     "device": Device,
     "cache": Session,
+    "fleet": Session,
 }
 
 

@@ -101,6 +101,10 @@ class Channels(ChannelPool):
         """Starts Watch.Watch on the node at `address`."""
         return self._start(wire.WATCH, address)
 
+    def open_responses(self, address: str, method: str, request: bytes) -> Any:
+        """Starts a call with one request and a stream of responses."""
+        return self.channel(address).unary_stream(method)(request, metadata=self._token.metadata())
+
     async def get_map(self, address: str, timeout_s: float) -> tuple[str, ShardMap]:
         """The cluster id and the shard map, as the node knows them. Raises grpc.aio.AioRpcError."""
         return wire.get_map_response(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Callable
 from typing import Final
 
 from grpc import StatusCode, aio
@@ -15,7 +16,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 ATTEMPT_SHARE: Final = 0.4  # of the timeout; a frozen node must leave time for another one
-ATTEMPT_S_MIN: Final = 1.0
+ATTEMPT_S_MIN, ATTEMPT_S_MAX = 1.0, 20.0
 
 
 async def call(
@@ -25,24 +26,32 @@ async def call(
     timeout_s: float,
     *,
     node: int = 0,
-    is_write: bool = False,
+    repeated: Callable[[int], bytes] | None = None,
 ) -> bytes:
-    """Returns the response. Raises HoldfastError. node: the one to ask first, if it is alive."""
-    loop, attempts, in_doubt = asyncio.get_running_loop(), 0, False
+    """Returns the response. Raises HoldfastError.
+
+    node: the one to ask first, if it is alive. repeated: of a write: its request after an attempt with an
+    unknown outcome, given the ms since that began.
+    """
+    loop, attempts, doubt_began = asyncio.get_running_loop(), 0, 0.0
     deadline, tried = loop.time() + timeout_s, set[str]()
     while True:
         session.check_usable()
         address = choose(session, tried, node)
-        limit_s = min(deadline - loop.time(), max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s))
+        began = loop.time()
+        limit_s = min(deadline - began, ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s))
+        if repeated and doubt_began:
+            request = repeated(1 + int(1000 * (began - doubt_began)))
         try:
             return await session.channels.call(address, method, request, limit_s)
         except (aio.AioRpcError, asyncio.CancelledError) as problem:
             failure = failure_of(session, address, problem)
         attempts += 1
-        in_doubt |= is_write and failure.outcome is Outcome.UNKNOWN
+        if repeated and failure.outcome is Outcome.UNKNOWN:
+            doubt_began = doubt_began or began
         pause = (failure.retry_after_ms or retry.backoff_ms(attempts, random.random())) / 1000
         if is_final(failure) or session.closed or loop.time() + pause >= deadline:
-            raise failure.under(Outcome.UNKNOWN if in_doubt else Outcome.REFUSED)
+            raise failure.under(Outcome.UNKNOWN if doubt_began else Outcome.REFUSED)
         if failure.reason is not Reason.BUSY:
             tried.add(address)
         await asyncio.sleep(pause)
@@ -50,7 +59,11 @@ async def call(
 
 def is_final(failure: HoldfastError) -> bool:
     """Whether another attempt would fail too."""
-    return retry.is_final(failure.reason) or failure.reason in {Reason.UNKNOWN_NAMESPACE, Reason.INTERNAL}
+    return retry.is_final(failure.reason) or failure.reason in {
+        Reason.UNKNOWN_NAMESPACE,
+        Reason.INTERNAL,
+        Reason.TOO_LATE,
+    }
 
 
 def choose(session: Dispatcher, tried: set[str], preferred: int = 0) -> str:

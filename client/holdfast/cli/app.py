@@ -27,6 +27,8 @@ from holdfast.cli.bench import command as bench
 from holdfast.cli.certs import command as certs
 from holdfast.cli.commands import EXIT_ERROR, WORDS, InterruptedCommandError, Noun, cluster_options, note
 from holdfast.cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
+from holdfast.cli.devices import command as device
+from holdfast.cli.devices import simulate
 from holdfast.cli.server import dev, serve, wal
 from holdfast.cli.shell import command as shell
 from holdfast.cli.warm import command as warm
@@ -55,6 +57,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "context": (context, "Manages contexts: names for clusters."),
     "del": (delete, "Deletes a key or a range of keys."),
     "dev": (dev, "Runs a cluster on this machine until Ctrl-C."),
+    "device": (device, "Shows and changes the documents of devices."),
     "get": (get, "Reads a key."),
     "history": (history, "Shows who changed a key, when, and from what to what."),
     "incr": (keys, "Adds to a number and prints the result."),
@@ -70,6 +73,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "serve": (serve, "Runs a node, or several, until SIGTERM or Ctrl-C."),
     "shard": (shard, "Lists and changes shards: key ranges and their replicas."),
     "shell": (shell, "Runs commands at a prompt, over one connection."),
+    "simulate-devices": (simulate, "Runs devices that sync, watch, report, fail and return."),
     "token": (token, "Manages API tokens."),
     "touch": (keys, "Changes the time to live of a key."),
     "txn": (txn, "Runs a transaction described in a JSON file."),

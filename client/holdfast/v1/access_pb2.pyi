@@ -43,6 +43,10 @@ class Right(_message.Message):
         """READ and WRITE, and to change or delete the namespace. On "*": everything. Without a prefix."""
         PERMISSION_MONITOR: Right._Permission.ValueType  # 4
         """To see nodes, shards, plans and metrics. Only on "*", without a prefix."""
+        PERMISSION_DEVICE: Right._Permission.ValueType  # 5
+        """The device document that has the caller's name: to write `reported`, and read all but `labels`. No key. Without a
+        prefix.
+        """
 
     class Permission(_Permission, metaclass=_PermissionEnumTypeWrapper): ...
     PERMISSION_UNSPECIFIED: Right.Permission.ValueType  # 0
@@ -54,6 +58,10 @@ class Right(_message.Message):
     """READ and WRITE, and to change or delete the namespace. On "*": everything. Without a prefix."""
     PERMISSION_MONITOR: Right.Permission.ValueType  # 4
     """To see nodes, shards, plans and metrics. Only on "*", without a prefix."""
+    PERMISSION_DEVICE: Right.Permission.ValueType  # 5
+    """The device document that has the caller's name: to write `reported`, and read all but `labels`. No key. Without a
+    prefix.
+    """
 
     PERMISSION_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int

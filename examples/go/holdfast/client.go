@@ -51,8 +51,8 @@ type Client struct {
 	clock    time.Duration // the cluster's time less ours
 }
 
-// credentialsOption is TLS with the files that HOLDFAST_TLS_CA, _CERT and _KEY name. Plaintext if none is set.
-func credentialsOption() (grpc.DialOption, error) {
+// Credentials is TLS with the files that HOLDFAST_TLS_CA, _CERT and _KEY name. Plaintext if none is set.
+func Credentials() (grpc.DialOption, error) {
 	ca, cert, key := os.Getenv("HOLDFAST_TLS_CA"), os.Getenv("HOLDFAST_TLS_CERT"), os.Getenv("HOLDFAST_TLS_KEY")
 	if ca+cert+key == "" {
 		return grpc.WithInsecure(), nil // deprecated, but as good as insecure.NewCredentials() and in every 1.x
@@ -80,7 +80,7 @@ func credentialsOption() (grpc.DialOption, error) {
 
 // Connect takes HOST:PORT of all nodes.
 func Connect(ctx context.Context, endpoints ...string) (*Client, error) {
-	security, err := credentialsOption()
+	security, err := Credentials()
 	if err != nil {
 		return nil, err
 	}

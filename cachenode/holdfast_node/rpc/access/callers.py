@@ -23,13 +23,14 @@ from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 
 from holdfast_node.access.gate import ANONYMOUS, LOCAL, NODE, Claim, Gate
-from holdfast_node.access.rights import Grants, KeyRights, keys_of
+from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
 from holdfast_node.access.table import NAME
 from holdfast_node.cache.op import KIND_NAMES, PUT, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
 SECRET_KEY: Final = "holdfast-node"  # noqa: S105 - the name of the metadata
 FOR_KEY: Final = "holdfast-for"
+_CLEARED: Final = ":cleared"
 
 
 class NodeProofs(NamedTuple):
@@ -46,6 +47,7 @@ class Caller:
         self._gate = gate
         self._context = context
         self._proofs = proofs
+        self._is_cleared = False
 
     @cached_property
     def _metadata(self) -> dict[str, str]:
@@ -87,7 +89,14 @@ class Caller:
         if not self.is_forwarded:
             return self
         other = Caller(self._gate, self._context, self._proofs)
-        other.claim = _forwarded(forwarded_for)
+        other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED))
+        other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
+        return other
+
+    def cleared(self) -> Caller:
+        """The same caller with a right to all keys, for a service that has made its own checks."""
+        other = Caller.__new__(Caller)
+        other.__dict__.update(self.__dict__, _is_cleared=True)
         return other
 
     @property
@@ -97,7 +106,9 @@ class Caller:
     def vouched(self) -> str:
         """The caller as this node has checked it, for a node that the call is forwarded to."""
         name = self.name
-        return ANONYMOUS if name == ANONYMOUS else f"{name}:{self.claim.token_id}"
+        return (
+            ANONYMOUS if name == ANONYMOUS else f"{name}:{self.claim.token_id}{_CLEARED * self._is_cleared}"
+        )
 
     # ---- checks ----
 
@@ -122,7 +133,8 @@ class Caller:
 
     def enter(self, namespace: str) -> KeyRights:
         """Its rights in a namespace that is open to it."""
-        rights = self.grants("use keys").to_keys(namespace)
+        grants = self.grants("use keys")
+        rights = (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
         if not any(rights):
             raise self.denied(
                 f"use namespace {namespace[:80]!r}", {"act": "use keys", "namespace": namespace[:80]}

@@ -18,7 +18,10 @@ from holdfast_node.access.table import ALL
 from holdfast_node.rpc.access.callers import Caller
 
 _ON_KEYS: Final = ("Stream", "Get", "Put", "Delete", "CompareAndSet", "Increment", "Touch", "Scan", "Txn")
-DATA: Final = frozenset(("Watch/Watch", *(f"Cache/{name}" for name in _ON_KEYS)))
+_ON_DEVICES: Final = ("Update", "Get", "List", "Sync", "Watch", "Delete", "GetSchema", "SetSchema")
+DATA: Final = frozenset(
+    ("Watch/Watch", *(f"Cache/{name}" for name in _ON_KEYS), *(f"Devices/{name}" for name in _ON_DEVICES))
+)
 """Their handlers check each operation."""
 # Their handlers answer with what the caller may see.
 _FOR_ANY_USER: Final = frozenset((

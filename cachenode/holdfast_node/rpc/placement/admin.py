@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 from holdfast._shard_messages import map_message, replica_message
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
@@ -33,6 +33,7 @@ from holdfast_node.rpc.placement.leader import Handler, LeaderCalls, Leading
 from holdfast_node.rpc.service_context import ServiceContext
 
 LIST_TIMEOUT_S = 1.0
+REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
 PLANS_DEFAULT = 100
 PLANS_MAX = 1000
 PORT_MAX = 65_535
@@ -50,9 +51,9 @@ class PlacementAdmin:
     def handlers(self) -> dict[str, grpc.RpcMethodHandler[Any, Any]]:
         """The handlers by method name."""
         acts: dict[str, Handler] = {
-            "SplitShard": self._reshape,
-            "MergeShards": self._reshape,
-            "MoveShard": self._reshape,
+            "SplitShard": self._informed(self._reshape),
+            "MergeShards": self._informed(self._reshape),
+            "MoveShard": self._informed(self._reshape),
             "ListPlans": self._list_plans,
             "GetPlan": self._get_plan,
             "CancelPlan": self._cancel_plan,
@@ -61,7 +62,7 @@ class PlacementAdmin:
             "SetNode": self._set_node,
             "RemoveNode": self._remove_node,
             "ListNamespaces": self._list_namespaces,
-            "CreateNamespace": self._create_namespace,
+            "CreateNamespace": self._informed(self._create_namespace),
             "SetNamespace": self._set_namespace,
             "DeleteNamespace": self._delete_namespace,
             "GetPlanning": self._get_planning,
@@ -69,6 +70,27 @@ class PlacementAdmin:
             "ExplainPlanning": self._explain,
         }
         return {name: self._leader.handler(name, act) for name, act in acts.items()}
+
+    def _informed(self, act: Handler) -> Handler:
+        """Waits briefly for the first reports of a new cluster or shard. Without them, nodes look dead."""
+
+        async def informed(leading: Leading, request: Any) -> Any:
+            served = self._served
+            for _ in range(REPORT_WAITS):
+                alive = (n for n in leading.state.members() if n == served.node or served.is_connected(n))
+                try:
+                    if all(leading.loads.node(node).is_up for node in alive):
+                        return await act(leading, request)
+                except NoQuorumError as refused:
+                    if not refused.field:  # of the placement group itself
+                        raise
+                await asyncio.sleep(REPORT_WAIT_S)
+                if (later := await self._leader.confirmed()) is None:
+                    raise self._leader.not_leading()
+                leading = later._replace(context=leading.context)
+            return await act(leading, request)
+
+        return informed
 
     # ---- plans -----------------------------------------------------------------------------------------
 

@@ -162,9 +162,11 @@ class Unary:
         self._sequence = 0
         self._under_way: dict[int, None] = {}  # sequences of this node's own session, ascending
 
-    async def ask(self, asked: Asked, timeout_s: float, context: Any) -> Answered:
+    async def ask(
+        self, asked: Asked, timeout_s: float, context: Any, caller: Caller | None = None
+    ) -> Answered:
         """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
-        caller = self._served.caller(context)
+        caller = caller or self._served.caller(context)
         if self._served.gate.is_active:
             caller.enter(asked.namespace)
         call = _Call(asked, asked.session or self._session, self._served.now(), timeout_s, context, caller)

@@ -8,7 +8,7 @@ from holdfast.cli.access.calls import Fields, ask, change, print_rows, right_cel
 from holdfast.cli.commands import Function, Options, cluster_options, noun, verb
 from holdfast.cli.output import parse_bytes
 
-PERMISSIONS = ("read", "write", "admin", "monitor")
+PERMISSIONS = ("read", "write", "admin", "monitor", "device")
 
 _GRANT = """
 # Read a whole namespace
@@ -16,6 +16,9 @@ $ holdfast role grant reader read -n devices
 
 # Let each device use its own keys: {user} is the name of the caller
 $ holdfast role grant device read write -n devices --prefix '{user}/'
+
+# Let each device sync its own document
+$ holdfast role grant sensor device -n fleet
 """
 
 
@@ -93,7 +96,8 @@ def grant(options: Options, name: str, permissions: tuple[str, ...], where: str,
     """Gives a role rights.
 
     write does not include read. admin includes both, and changing or deleting the namespace; on '*' it is
-    everything. monitor, only on '*', shows nodes, shards and metrics.
+    everything. monitor, only on '*', shows nodes, shards and metrics. device lets a caller report to the
+    device document of its own name, and read its settings.
     """
     change(
         options, "SetRole", f"role {name} is changed", name=name, grant=_rights(permissions, where, prefix)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 from pathlib import Path
 
 import click
 
 from holdfast.cli.commands import CommandError, Options, note, output_option, run, verb
+from holdfast.cli.devices import fleet, simulate
 from holdfast.cli.output import bytes_text, count_text, parse_bytes, print_json_line
 from holdfast.cli.server import dev_layout, dev_security, requirements, supervisor
 from holdfast.cli.server.dev_layout import RequestedShape, Shape
+from holdfast.errors import HoldfastError
 
 EXAMPLES = """
 # Three nodes, one shard, data in ./.holdfast; Ctrl-C stops them
@@ -21,6 +24,9 @@ $ holdfast dev --shards 6 --data ./six --base-port 8400
 
 # With TLS and rights; prints the administrator's token once
 $ holdfast dev --secure --data ./secure
+
+# With a thousand simulated devices
+$ holdfast dev --fleet
 
 # Choose the keys at which the shards start
 $ holdfast dev --split-at device/5 --split-at user/ --data ./cut
@@ -43,14 +49,15 @@ def register(root: click.Group) -> None:
 )
 @click.option(
     "--base-port", type=click.IntRange(1, 55_000),
-    help="Node i (from 0) listens on this port + i for gRPC, + 100 + i for HTTP and + 10000 + i for the other"
-    " nodes. Default: 7400.",
+    help="Node i (from 0) listens on this port + i for gRPC, + 100 + i for HTTP, + 5000 + i for the direct"
+    " path and + 10000 + i for the other nodes. Default: 7400.",
 )  # fmt: skip
 @click.option(
     "--data", "folder", type=click.Path(path_type=Path, file_okay=False), default=Path(".holdfast"),
     show_default=True, help="Directory for data, configuration and logs. A later start reuses them.",
 )  # fmt: skip
 @click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
+@click.option("--fleet", "has_fleet", is_flag=True, help="Also run `holdfast simulate-devices`.")
 @output_option
 @click.pass_obj
 def dev(
@@ -61,6 +68,7 @@ def dev(
     base_port: int | None,
     folder: Path,
     secure: bool,
+    has_fleet: bool,
 ) -> None:
     """Runs a cluster on this machine until Ctrl-C.
 
@@ -77,6 +85,10 @@ def dev(
                 f"--base-port {shape.base_port} is too high: the nodes also need ports"
                 f" {dev_layout.PEER_OFFSET} above it"
             )
+        if has_fleet and shape.secure:
+            raise click.UsageError(
+                "with rights, leave out --fleet and run `holdfast simulate-devices` with the token"
+            )
         taken = dev_layout.ports_in_use(shape)
         if taken:
             raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
@@ -84,11 +96,13 @@ def dev(
         if shape.secure:
             dev_security.make_certificates(folder)
         note(f"starting {count_text(shape.nodes, 'node')}, data in {folder} ...")
-        run(_supervise(options, folder, shape))
+        run(_supervise(options, folder, shape, has_fleet))
     note("stopped")
 
 
-async def _supervise(options: Options, folder: Path, shape: Shape) -> None:
+async def _supervise(options: Options, folder: Path, shape: Shape, has_fleet: bool) -> None:
+    beside: list[asyncio.Task[None]] = []  # cancelled when the event loop ends
+
     async def ready() -> None:
         secrets: dict[str, str | None] = {}
         if shape.secure:
@@ -98,8 +112,19 @@ async def _supervise(options: Options, folder: Path, shape: Shape) -> None:
             _print_json(shape, secrets)
         else:
             _print_welcome(folder, shape, secrets)
+        if has_fleet:
+            beside.append(asyncio.create_task(_run_fleet(shape)))
 
     await supervisor.Supervisor(folder, shape, note).run(ready)
+
+
+async def _run_fleet(shape: Shape) -> None:
+    options = Options()
+    options.given = {"endpoints": ",".join(map(shape.address, shape.node_ids())), "timeout_s": 15}
+    try:
+        await simulate.simulate(options, simulate.NAMESPACE, fleet.Plan(), None)
+    except (HoldfastError, CommandError) as problem:
+        note(f"the fleet has stopped: {problem}")
 
 
 def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:

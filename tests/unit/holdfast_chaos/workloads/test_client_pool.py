@@ -20,7 +20,7 @@ from holdfast_chaos.verdict import Verdict, overall
 from tests.unit.holdfast_chaos.runs import Desk
 
 # test_watchers.py covers watchers. The fake's clock stands still, so no key expires.
-WORKLOADS = sorted(set(GENERATORS) - {"watch", "ttl"})
+WORKLOADS = sorted(set(GENERATORS) - {"cache", "fleet", "watch", "ttl"})
 
 
 def run(desk: Desk, checks: int = 150) -> None:

@@ -1,0 +1,1 @@
+"""The service Devices. What its methods do with a document is in holdfast/_documents."""

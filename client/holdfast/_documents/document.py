@@ -1,0 +1,177 @@
+"""A device's document as one value of a key (device_record.proto): sections, points and receipts."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import re
+import zlib
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from holdfast._documents import patches
+from holdfast._documents.section import TRAIL_MIN, Section
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+MAGIC: Final = b"\xffD\x01"
+SECTIONS: Final = ("desired", "reported", "labels")
+HEARD_EVERY_MS: Final = 30_000
+"""A Sync that changes nothing is written only so often."""
+RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
+TRANSIT_MS: Final = 1000
+"""Added to `waited_ms`, for the way of the repeat."""
+_POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
+
+
+class Document:
+    """The document as it was read, at `now_ms`. Changes are kept if `encoded` is written.
+
+    Attributes:
+        key_revision: 0: there is no document yet.
+    """
+
+    def __init__(self, device: str, value: bytes, key_revision: int, now_ms: int) -> None:
+        """Raises WRONG_TYPE if the key has another kind of value."""
+        self.device, self.key_revision, self.now_ms = device, key_revision, now_ms
+        try:
+            self.record = DeviceRecord.FromString(value[len(MAGIC) :])
+        except DecodeError:
+            raise self._foreign() from None
+        if not key_revision:
+            self.record.created_ms = now_ms
+        elif not value.startswith(MAGIC) or not self.record.created_ms:
+            raise self._foreign()
+        self._age_ms = now_ms - self.record.created_ms
+        self.written_as(key_revision)
+
+    def _foreign(self) -> HoldfastError:
+        message = (
+            f"key {self.device!r} holds no device document: delete it, or use a namespace for devices alone"
+        )
+        return error(Reason.WRONG_TYPE, message, field="device")
+
+    def written_as(self, key_revision: int) -> None:
+        """Gives the last changes their revision."""
+        self.key_revision = key_revision
+        for stored in map(self._stored, SECTIONS):
+            if revisions := stored.revisions:
+                if max(revisions[-1], stored.trail[0] if stored.trail else max(revisions)) >= key_revision:
+                    revisions[:] = [0] * len(revisions)  # it was copied from a shard with higher revisions
+                    stored.ClearField("trail")
+                if not revisions[-1]:
+                    revisions[:] = [revision or key_revision for revision in revisions]
+        if (receipts := self.record.receipts) and not receipts[-1].answer:
+            receipts[-1].answer = key_revision + 1
+
+    def encoded(self) -> bytes:
+        receipts = self.record.receipts
+        while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self._age_ms - RECEIPT_MS):
+            del receipts[0]
+        return MAGIC + self.record.SerializeToString()
+
+    # ---- sections ----
+
+    def _stored(self, name: str) -> DeviceRecord.Section:
+        stored: DeviceRecord.Section = getattr(self.record, name)
+        return stored
+
+    def section(self, name: str) -> Section:
+        try:
+            return Section(name, self._stored(name), self.record.created_ms)
+        except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
+            raise self._foreign() from None
+
+    def values(self, name: str) -> patches.Json:
+        """Cheaper than `section`."""
+        try:
+            return dict(json.loads(self._stored(name).json or "{}"))
+        except (ValueError, TypeError, RecursionError):
+            raise self._foreign() from None
+
+    def revision(self, *names: str) -> int:
+        """The highest of these sections."""
+        return max(stored.revisions[-1] if stored.revisions else 0 for stored in map(self._stored, names))
+
+    def delta(self) -> patches.Json:
+        return patches.delta(self.values("desired"), self.values("reported"))
+
+    def message(self, *, with_fields: bool) -> pb.DeviceDocument:
+        found = pb.DeviceDocument(
+            device=self.device,
+            delta=patches.dumps(self.delta()),
+            created_ms=self.record.created_ms,
+            heard_ms=self.heard_ms,
+        )
+        for name in SECTIONS:
+            part = getattr(found, name)
+            part.json, part.revision = self._stored(name).json or "{}", self.revision(name)
+            part.point = self._point(name)
+            for path, stamp in self.section(name).stamps.items() if with_fields else ():
+                part.fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
+        return found
+
+    # ---- points ----
+
+    def _tag(self, name: str) -> str:
+        """Tells this section from those of other devices, and of namespaces that count revisions anew."""
+        origin = f"{self.key_revision and self.record.created_ms} {name} {self.device}"
+        return base64.urlsafe_b64encode(hashlib.blake2s(origin.encode()).digest())[:6].decode()
+
+    def _point(self, name: str) -> str:
+        return f"{self.revision(name):x}.{self._tag(name)}"
+
+    def _revision_at(self, name: str, point: str) -> int:
+        found = _POINT.fullmatch(point)
+        return int(found[1], 16) if found and found[2] == self._tag(name) else -1
+
+    def changes(self, name: str, since: str) -> dict[str, Any]:
+        """`patch`, `point` and `full` of a response."""
+        point = self._point(name)
+        if since == point:
+            return {"point": point}
+        patch = self.section(name).changes_since(self._revision_at(name, since))
+        if patch is None:
+            return {"point": point, "patch": self._stored(name).json or "{}", "full": True}
+        return {"point": point, "patch": patches.dumps(patch)}
+
+    def confirm(self, since: str) -> None:
+        """Frees what only a device before this point would need."""
+        if len(self.record.desired.trail) > TRAIL_MIN:
+            self.section("desired").confirm(self._revision_at("desired", since))
+
+    # ---- the device's contact ----
+
+    @property
+    def heard_ms(self) -> int:
+        return self.record.created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
+
+    def hear(self) -> bool:
+        """Notes a contact. Returns whether that alone is worth a write."""
+        is_due = not self.heard_ms or self.now_ms - self.heard_ms >= HEARD_EVERY_MS
+        self.record.heard_ms = self._age_ms
+        return is_due
+
+    # ---- repeated requests ----
+
+    def receipt(self, request_id: str, content: str) -> DeviceRecord.Receipt:
+        digest = hashlib.blake2s(request_id.encode(), digest_size=8).digest()
+        return DeviceRecord.Receipt(
+            id=int.from_bytes(digest), content=zlib.crc32(content.encode()), time_ms=self._age_ms
+        )
+
+    def earlier_answer(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> int | None:
+        """The revision that this request got before. Raises TOO_LATE if it may be forgotten."""
+        kept = [each for each in self.record.receipts if each.time_ms >= self._age_ms - RECEIPT_MS]
+        latest = next((each for each in reversed(kept) if each.id == receipt.id), None)
+        if latest is not None and latest.content == receipt.content:
+            return latest.answer - 1
+        reach_ms = self._age_ms - kept[0].time_ms if len(kept) >= RECEIPTS_MAX else RECEIPT_MS
+        if waited_ms and waited_ms + TRANSIT_MS >= reach_ms:
+            message = "the document no longer knows whether the first attempt took effect: read it"
+            raise error(Reason.TOO_LATE, message, outcome=Outcome.UNKNOWN)
+        return None

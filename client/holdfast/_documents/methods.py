@@ -1,0 +1,236 @@
+"""The methods of holdfast.v1.Devices. Rights, overload and waiting for changes are the caller's job.
+
+Invariant: a change is one compare-and-set of one key, on the revision that it was computed from. After a
+conflict it is computed again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol
+
+from holdfast._documents import patches, schema
+from holdfast._documents.document import SECTIONS, TRANSIT_MS, Document
+from holdfast._protocol.argument_types import invalid
+from holdfast.errors import HoldfastError, Reason, RefusedError, error
+from holdfast.keys import KEY_BYTES_MAX
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import devices_pb2 as pb
+
+SCHEMA_KEY: Final = b"\xffschema"
+"""Not UTF-8, so no device has this name."""
+NAME_BYTES_MAX: Final = 128
+ID_BYTES_MAX: Final = 64
+PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
+SCAN_KEYS, SCANS_A_PAGE = 100, 20  # other work runs between two scans
+_FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
+
+
+class Store(Protocol):
+    """The keys of the namespace, for one call. Methods raise HoldfastError, at the latest at its deadline."""
+
+    now_ms: int
+    """The cluster's time at the last answer."""
+    elapsed_ms: int
+    """From the start of the call to the last answer."""
+
+    async def ask(self, operation: cache.Operation) -> cache.Result:
+        """Reads are linearizable."""
+
+    async def schema(self) -> str:
+        """The text at SCHEMA_KEY."""
+
+    def place_of(self, key: bytes) -> bytes:
+        """The `Scan.from` that begins with the key."""
+
+
+def check_request(request: Any) -> None:
+    """Checks the fields that several methods have. Raises INVALID."""
+    if hasattr(request, "device") and not request.device:
+        raise invalid("device", "is required")
+    for field, limit in (
+        ("device", NAME_BYTES_MAX),
+        ("prefix", NAME_BYTES_MAX),
+        ("since", ID_BYTES_MAX),
+        ("request_id", ID_BYTES_MAX),
+    ):
+        if (size := len(getattr(request, field, "").encode())) > limit:
+            raise invalid(field, f"has {size} bytes, at most {limit} are allowed")
+    if getattr(request, "section", "") not in ("", *SECTIONS):
+        raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
+
+
+async def _read(store: Store, device: str) -> Document:
+    found = await store.ask(cache.Operation(sequence=1, key=device.encode(), get=cache.Get()))
+    return Document(device, found.value, found.revision, store.now_ms)
+
+
+async def _unless_changed(store: Store, document: Document, **kind: Any) -> int:
+    """The revision of a conditional write; 0: another write came first."""
+    try:
+        return (await store.ask(cache.Operation(key=document.device.encode(), **kind))).revision
+    except HoldfastError as problem:
+        if problem.reason is Reason.CONDITION_FAILED:
+            return 0
+        raise
+
+
+def _check_revision(document: Document, names: list[str], expected: int | None) -> None:
+    if expected is not None and (found := document.revision(*names)) != expected:
+        message = (
+            f"{'+'.join(names)} of {document.device!r} has revision {found}, not {expected}: read it again"
+        )
+        raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=found)
+
+
+def _condition(request: Any) -> int | None:
+    return request.if_revision if request.HasField("if_revision") else None
+
+
+def _apply(document: Document, given: dict[str, patches.Json], rules: str, *, replace: bool) -> bool:
+    """Returns whether anything has changed. rules: the schema."""
+    has_changed = False
+    for name, patch in given.items():
+        section = document.section(name)
+        has_changed |= section.patch(patch, document.now_ms, replace=replace)
+        if rules and name == "desired":
+            schema.check(rules, section.values)
+    return has_changed
+
+
+class _Patched(NamedTuple):
+    document: Document
+    revision: int
+
+
+async def _patch(
+    store: Store, request: Any, texts: dict[str, str], if_revision: int | None = None, since: str = ""
+) -> _Patched:
+    """What Update and Sync share. texts: the patch of each section; Sync has an empty one."""
+    given = {name: patches.patch_of(text, name) for name, text in texts.items() if text}
+    rules = await store.schema() if "desired" in given else ""
+    while True:
+        document, receipt = await _read(store, request.device), None
+        if request.request_id and given:
+            receipt = document.receipt(request.request_id, f"{texts} {request.replace} {if_revision}")
+            earlier = document.earlier_answer(
+                receipt, request.waited_ms and request.waited_ms + store.elapsed_ms
+            )
+            if earlier is not None:
+                return _Patched(document, earlier)
+        _check_revision(document, [*texts], if_revision)
+        before = document.revision(*texts)
+        has_changed = _apply(document, given, rules, replace=request.replace)
+        # A repeat always leaves its receipt, because the first attempt may still arrive.
+        must_write = has_changed or not document.key_revision or bool(receipt and request.waited_ms)
+        if not ("reported" in texts and document.hear()) and not must_write:
+            return _Patched(document, before)
+        if receipt is not None:
+            receipt.answer = 0 if has_changed else before + 1
+            document.record.receipts.append(receipt)
+        if since:
+            document.confirm(since)
+        swap = cache.CompareAndSet(revision=document.key_revision, value=document.encoded())
+        try:
+            if written := await _unless_changed(store, document, compare_and_set=swap):
+                document.written_as(written)
+                return _Patched(document, document.revision(*texts))
+        except HoldfastError as problem:
+            if must_write or problem.reason not in _FULL:
+                raise
+            return _Patched(document, before)  # a full cluster still tells devices their settings
+
+
+async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
+    texts = {name: text for name in SECTIONS if (text := getattr(request, name))}
+    if not texts:
+        raise invalid("desired", "is required, unless reported or labels is given")
+    return pb.DevicesUpdateResponse(
+        revision=(await _patch(store, request, texts, _condition(request))).revision
+    )
+
+
+async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
+    document, _ = await _patch(store, request, {"reported": request.reported}, since=request.since)
+    return pb.DevicesSyncResponse(request_id=request.request_id, **document.changes("desired", request.since))
+
+
+async def missed(store: Store, request: pb.DevicesWatchRequest) -> pb.DevicesWatchResponse:
+    """One response of a watch."""
+    document = await _read(store, request.device)
+    changes = document.changes(request.section or "desired", request.since)
+    return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
+
+
+async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
+    document = await _read(store, request.device)
+    return pb.DevicesGetResponse(
+        document=document.message(with_fields=True) if document.key_revision else None
+    )
+
+
+async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
+    while (document := await _read(store, request.device)).key_revision:
+        age_ms = store.now_ms - document.record.created_ms
+        if request.waited_ms and age_ms <= request.waited_ms + store.elapsed_ms + TRANSIT_MS:
+            message = "the document may have been created after the first attempt, so it stays: read it"
+            raise error(Reason.TOO_LATE, message, outcome=Outcome.UNKNOWN)
+        _check_revision(document, ["desired"], _condition(request))
+        if await _unless_changed(store, document, delete={"if_revision": document.key_revision}):
+            return pb.DevicesDeleteResponse(deleted=True)
+    return pb.DevicesDeleteResponse(deleted=bool(request.waited_ms))
+
+
+async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesListResponse:
+    if request.limit > PAGE_MAX:
+        raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
+    if len(request.page) > 2 * KEY_BYTES_MAX:
+        raise invalid("page", "must be `next` of the page before")
+    patches.check_count(len(request.labels), "labels")
+    response, size, labels = pb.DevicesListResponse(next=request.page), 0, dict(request.labels)
+    for _ in range(SCANS_A_PAGE):
+        scan: Any = {"range": {"prefix": request.prefix.encode()}, "limit": SCAN_KEYS, "from": response.next}
+        page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+        for item in page.items:
+            if len(response.documents) >= (request.limit or PAGE_DEFAULT) or size >= PAGE_BYTES:
+                response.next = store.place_of(item.key)
+                return response
+            size += len(item.value)
+            with suppress(RefusedError, UnicodeDecodeError):  # another kind of key
+                document = Document(item.key.decode(), item.value, item.revision, store.now_ms)
+                if _matches(document, request, labels):
+                    response.documents.append(document.message(with_fields=False))
+        response.next = page.next
+        if not page.next:
+            break
+    return response
+
+
+def _matches(document: Document, request: pb.DevicesListRequest, labels: dict[str, str]) -> bool:
+    return (
+        not (request.silent_ms and document.heard_ms > max(0, document.now_ms - request.silent_ms))
+        and (not labels or labels.items() <= document.values("labels").items())
+        and (not request.differs or bool(document.delta()))
+    )
+
+
+async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaResponse:
+    found = await store.ask(cache.Operation(sequence=1, key=SCHEMA_KEY, get=cache.Get()))
+    return pb.DevicesGetSchemaResponse(schema=found.value.decode(errors="replace"))
+
+
+async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.DevicesSetSchemaResponse:
+    if request.schema:
+        schema.compiled(request.schema)
+    kind: Any = {"put": {"value": request.schema.encode()}} if request.schema else {"delete": {}}
+    await store.ask(cache.Operation(key=SCHEMA_KEY, **kind))
+    return pb.DevicesSetSchemaResponse()
+
+
+UNARY: Final[dict[str, Callable[[Store, Any], Awaitable[Any]]]] = {
+    "Update": update, "Get": get, "List": list_page, "Sync": sync, "Delete": delete,
+    "GetSchema": get_schema, "SetSchema": set_schema,
+}  # fmt: skip
+WRITES: Final = frozenset(("Update", "Sync", "Delete", "SetSchema"))

@@ -1,0 +1,200 @@
+"""JSON documents and merge patches (RFC 7386), and their limits. Errors are INVALID and name the path."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from holdfast._protocol.argument_types import invalid, wrong_type
+
+BYTES_MAX: Final = 64 << 10
+FIELDS_MAX: Final = 1000
+LEVELS_MAX: Final = 32
+PATH_BYTES_MAX: Final = 512
+INTEGER_BITS_MAX: Final = 1024  # the range of a double
+
+Json = dict[str, Any]
+Path = tuple[str, ...]
+
+dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+_HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
+
+
+def pointer(path: Iterable[object]) -> str:
+    """The JSON Pointer of a path."""
+    return "".join("/" + str(name).replace("~", "~0").replace("/", "~1") for name in path)
+
+
+def printable(text: str) -> str:
+    """The text with escapes for whatever a terminal would not just show."""
+    return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
+
+
+def where(path: Iterable[object]) -> str:
+    """For errors: a path that begins with its section, such as desired/net/mtu."""
+    data = printable(pointer(path)[1:]).encode()
+    return data[:200].decode(errors="ignore") + "..." * (len(data) > 200)
+
+
+# ---- checks ----
+
+
+class _Twice:
+    """Stands for the value of a name that an object has twice, until `checked` knows its path."""
+
+
+def _object(pairs: list[tuple[str, Any]]) -> Json:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        found.clear()
+        for name, value in pairs:
+            found[name] = _Twice if name in found else value
+    return found
+
+
+_decode: Final = json.JSONDecoder(object_pairs_hook=_object).decode
+
+
+def parsed(text: str, section: str) -> Json:
+    """The object in a text, as `checked`."""
+    try:
+        value = _decode(text)
+    except RecursionError:
+        raise invalid(section, f"has more than {LEVELS_MAX} levels") from None
+    except ValueError as problem:
+        raise invalid(section, f"is not JSON: {str(problem).partition(';')[0]}") from None
+    if not isinstance(value, dict):
+        raise invalid(section, f'must be a JSON object such as {{"mode": 1}}, not {printable(text[:40])}')
+    return checked(value, section)
+
+
+def checked(given: object, section: str) -> Json:
+    """A copy of a mapping that holds only JSON values, and is not too deep."""
+    if not isinstance(given, Mapping):
+        raise wrong_type(
+            section, "a dict", given, "json.loads(...)" if isinstance(given, str | bytes) else ""
+        )
+    left = BYTES_MAX
+
+    def copy(value: Any, path: tuple[object, ...]) -> Any:
+        nonlocal left
+        if (left := left - 1) < 0:
+            raise invalid(section, f"has more than {BYTES_MAX} bytes")
+        if value is None or isinstance(value, (str, int, float)):
+            return _scalar(value, path)
+        if value is _Twice:
+            raise invalid(where(path), "is given twice")
+        if len(path) > LEVELS_MAX:
+            raise invalid(where(path), f"is nested beyond {LEVELS_MAX} levels")
+        if isinstance(value, list | tuple):
+            return [copy(item, (*path, at)) for at, item in enumerate(value)]
+        if not isinstance(value, Mapping):
+            raise wrong_type(where(path), "str, int, float, bool, None, list or dict", value)
+        return {_name(name, path): copy(item, (*path, name)) for name, item in value.items()}
+
+    document: Json = copy(given, (section,))
+    return document
+
+
+def _name(name: object, path: tuple[object, ...]) -> Any:
+    if not isinstance(name, str):
+        raise wrong_type(where((*path, name)), "named by a str", name)
+    return _scalar(name, path)
+
+
+def _scalar(value: Any, path: tuple[object, ...]) -> Any:
+    if isinstance(value, str):
+        if not value.isascii() and _HALF_CHARACTER.search(value):
+            raise invalid(where(path), "has half a character (a lone surrogate), which UTF-8 cannot store")
+    elif isinstance(value, float):
+        if not math.isfinite(value):
+            raise invalid(where(path), f"must be a finite number, not {value}")
+    elif value and value.bit_length() > INTEGER_BITS_MAX:
+        raise invalid(where(path), "is too large for a number: write it as a string")
+    return value
+
+
+def within_size(text: str, section: str, verb: str = "has") -> str:
+    """Returns the text."""
+    if (size := len(text.encode())) > BYTES_MAX:
+        raise invalid(section, f"{verb} {size} bytes, at most {BYTES_MAX} are allowed")
+    return text
+
+
+def check_count(count: int, section: str, verb: str = "has") -> None:
+    if count > FIELDS_MAX:
+        raise invalid(section, f"{verb} {count} fields, at most {FIELDS_MAX} are allowed")
+
+
+def patch_of(text: str, section: str) -> Json:
+    """The patch of a request, within all limits."""
+    patch = parsed(within_size(text, section), section)
+    found = fields(patch)
+    check_count(len(found), section)
+    for path, value in found.items():
+        if 4 * len(text) > PATH_BYTES_MAX and len(pointer(path).encode()) > PATH_BYTES_MAX:
+            raise invalid(where((section, *path)), f"its path has more than {PATH_BYTES_MAX} bytes")
+        if section == "labels" and (len(path) > 1 or not isinstance(value, str | None)):
+            raise invalid(where((section, path[0])), "the value of a label must be a string")
+    return patch
+
+
+# ---- documents ----
+
+
+def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
+    """The values that are no objects, and the empty objects, in the order of the document."""
+    found: dict[Path, Any] = {}
+    for name, value in document.items():
+        if value and type(value) is dict:
+            found |= fields(value, (*above, name))
+        else:
+            found[*above, name] = value
+    return found
+
+
+def merged(document: object, patch: Json) -> Json:
+    """The document after the patch. Changes neither."""
+    result = dict(document) if isinstance(document, Mapping) else {}
+    for name, value in patch.items():
+        if value is None:
+            result.pop(name, None)
+        else:
+            result[name] = merged(result.get(name), value) if isinstance(value, dict) else value
+    return result
+
+
+def put(patch: Json, path: Path, value: Any) -> None:
+    """Adds a field to a patch."""
+    for name in path[:-1]:
+        patch = patch.setdefault(name, {})
+    patch.setdefault(path[-1], value)
+
+
+def is_identical(one: Any, other: Any) -> bool:
+    """Python's == would also take true for 1."""
+    return one is other or (one == other and repr(one) == repr(other))
+
+
+def delta(desired: Json, reported: Json) -> Json:
+    """The desired fields that are not reported with the same value."""
+    found: Json = {}
+    for name, wanted in desired.items():
+        actual = reported.get(name)
+        if type(wanted) is type(actual) is dict:
+            if inner := delta(wanted, actual):
+                found[name] = inner
+        elif wanted != actual or not _agree_on_booleans(wanted, actual):
+            found[name] = wanted
+    return found
+
+
+def _agree_on_booleans(one: Any, equal: Any) -> bool:
+    if isinstance(one, dict):
+        return all(_agree_on_booleans(value, equal[name]) for name, value in one.items())
+    if isinstance(one, list):
+        return all(map(_agree_on_booleans, one, equal))
+    return isinstance(one, bool) == isinstance(equal, bool)

@@ -1,0 +1,73 @@
+"""Turns PATH=VALUE and files into patches. Raises click.UsageError."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from holdfast._documents import patches
+from holdfast._text_files import TextFileError, read_text
+from holdfast.errors import HoldfastError
+
+_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+
+
+def path_of(text: str) -> patches.Path:
+    """A JSON Pointer, whose first slash may be left out."""
+    if not text:
+        raise click.UsageError("a path is empty: write it as mode or net/mtu")
+    return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.removeprefix("/").split("/"))
+
+
+def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches.Json | None:
+    """Of PATH=VALUE..., one JSON object, or a file. None: nothing is given."""
+    if file is not None:
+        if words:
+            raise click.UsageError("give PATH=VALUE or --file, not both")
+        return of_file(file, section)
+    if len(words) == 1 and words[0].lstrip().startswith(("{", "[")):
+        return _parsed(words[0], section)
+    patch: patches.Json = {}
+    paths = sorted(path_of(word.partition("=")[0]) for word in words)
+    for above, below in zip(paths, paths[1:], strict=False):  # noqa: RUF007
+        if below[: len(above)] == above:
+            raise click.UsageError(f"{patches.where(above)} is given twice")
+    for word in words:
+        path, equals, text = word.partition("=")
+        if not equals:
+            raise click.UsageError(f"{word!r} is not PATH=VALUE, such as mode=eco or net/mtu=1400")
+        patches.put(patch, path_of(path), _value(patches.printable(path), text))
+    return patch or None
+
+
+def _value(path: str, text: str) -> Any:
+    is_number = _NUMBER.fullmatch(text)
+    if not (is_number or text in {"true", "false", "null"} or text.startswith(("{", "[", '"'))):
+        return text
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError) as problem:
+        raise click.UsageError(f"{path}: is not JSON ({problem}); put text in double quotes") from None
+    if is_number and str(value) != text:  # perhaps a version or a serial number
+        raise click.UsageError(f"{path}: {text} would become {value}: write that, or '\"{text}\"' for text")
+    return _parsed(f'{{"value":{text}}}', path)["value"]
+
+
+def of_file(file: Path, section: str) -> patches.Json:
+    """The JSON object in a file; -: stdin."""
+    try:
+        return _parsed(read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20), section)
+    except (TextFileError, click.UsageError) as problem:
+        raise click.UsageError(f"{file}: {problem}") from None
+
+
+def _parsed(text: str, section: str) -> patches.Json:
+    try:
+        return patches.parsed(text, section)
+    except HoldfastError as problem:
+        raise click.UsageError(problem.message) from None

@@ -1,0 +1,224 @@
+"""Simulated devices that sync, watch, report, fail and return, and an operator who changes their settings.
+
+All share one client. Only watching devices have a task of their own, so a million fit in one process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
+
+from holdfast._session.unary import is_final
+from holdfast.devices import Changes, Devices
+from holdfast.errors import BusyError, HoldfastError
+
+T = TypeVar("T")
+
+CALLS_AT_ONCE: Final = 128
+OUTAGE_S: Final = 30.0  # on average; longer if that would take more than a fifth of the rate
+WIPED_SHARE: Final = 0.1  # of the failures
+FAILURES_MAX: Final = 12  # of one call in a row
+SITES: Final = ("oslo", "lagos", "lima", "osaka")
+SETTINGS: Final[dict[str, tuple[Any, ...]]] = {
+    "brightness": (20, 40, 60, 80, 100), "mode": ("eco", "normal", "boost"), "report_interval_s": (30, 300),
+    "firmware": ("2.4.1", "2.5.0"), "log_level": ("warning", "debug"), "night_light": (True, False),
+    "target_celsius": (19.5, 21.5), "time_zone": ("Europe/Oslo", "Asia/Tokyo"), "volume": (0, 3, 7),
+    "update_channel": ("stable", "beta"),
+}  # fmt: skip
+COUNTS: Final = ("syncs", "full", "pushed", "changes", "returns", "told_to_wait", "errors")
+
+
+class Plan(NamedTuple):
+    """The options of `holdfast simulate-devices`."""
+
+    devices: int = 1000
+    offline: float = 0.1
+    watching: int = 100
+    rate: float = 50
+    changes: float = 5
+    prefix: str = "sim-"
+    seed: int = 1
+
+
+@dataclass(slots=True)
+class _Device:
+    name: str
+    is_watcher: bool
+    is_online: bool = True
+    is_calling: bool = False
+    point: str = ""
+    settings: dict[str, Any] = field(default_factory=dict)
+    is_reported: bool = False
+    watch: asyncio.Task[None] | None = None
+
+    def take(self, changes: Changes) -> None:
+        if changes:
+            self.settings, self.is_reported = changes.applied_to(self.settings), False
+        self.point = changes.point
+
+
+class Fleet:
+    """Call `join`, `live` and `check` in turn. They raise HoldfastError, possibly in an ExceptionGroup."""
+
+    def __init__(self, service: Devices, plan: Plan) -> None:
+        self.counts = Counter(dict.fromkeys(COUNTS, 0))
+        self.phase, self.done = "joining", 0
+        self._service, self._plan, self._rng = service, plan, random.Random(plan.seed)
+        self._all = [_Device(f"{plan.prefix}{n}", n < plan.watching) for n in range(plan.devices)]
+        self._offline: list[_Device] = []
+
+    def figures(self) -> dict[str, int]:
+        return {"devices": len(self._all), "offline": len(self._offline), **self.counts}
+
+    async def join(self) -> None:
+        """Gives each device new settings, which it has taken at the factory."""
+
+        async def provision(device: _Device) -> None:
+            settings = {name: self._rng.choice(values) for name, values in SETTINGS.items()}
+            labels = {"site": self._rng.choice(SITES), "simulated": "yes"}
+            update = partial(self._service.update, device.name, settings, reported=settings, labels=labels)
+            await self._patiently(partial(update, replace=True))
+            device.take(await self._patiently(partial(self._service.sync, device.name)))
+            device.is_reported = device.settings == settings
+
+        await self._for_each(self._all, provision)
+
+    async def live(self, seconds: float | None) -> None:
+        """None: until it is cancelled."""
+        plan, turns, self.phase = self._plan, itertools.cycle(self._all), "running"
+        online = self._rng.sample(self._all, len(self._all))
+        self._offline = [online.pop() for _ in range(round(plan.offline * len(online)))]
+        for device in self._offline:
+            device.is_online = False
+
+        async def poll() -> None:
+            device = next(each for each in turns if each.is_online)
+            await self._sync(device, {"battery": self._rng.randint(5, 100)})
+
+        async def swap() -> None:
+            here, there = self._rng.randrange(len(online)), self._rng.randrange(len(self._offline))
+            failing, returning = online[here], self._offline[there]
+            online[here], self._offline[there] = returning, failing
+            self._fail(failing)
+            self.counts["returns"] += 1
+            connect(returning)
+            await self._sync(returning)
+
+        def connect(device: _Device) -> None:
+            device.is_online = True
+            if device.is_watcher:
+                device.watch = tasks.create_task(self._watch(device))
+
+        try:
+            async with asyncio.timeout(seconds) as limit, asyncio.TaskGroup() as tasks:
+                for device in online:
+                    connect(device)
+                swaps = min(len(self._offline) / OUTAGE_S, plan.rate / 5)
+                for rate, act in [
+                    (plan.changes, self._change),
+                    *([(plan.rate, poll), (swaps, swap)] if online else ()),
+                ]:
+                    tasks.create_task(_repeat(rate, act))
+                await asyncio.Future()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+
+    async def check(self) -> list[str]:
+        """All return and sync. Returns those whose settings or report then differ from their document."""
+        self.phase, self._offline = "returning", []
+        await self._for_each(self._all, self._sync)
+        self.phase, self.done = "checking", 0
+        left = {device.name: device for device in self._all}
+        async for found in self._service.list(self._plan.prefix):
+            if (device := left.get(found.name)) is not None:
+                self.done += 1
+                is_overtaken = found.desired.point != device.point and (
+                    await self._service.sync(device.name, device.point)
+                )
+                if is_overtaken or (found.desired == device.settings and not found.delta):
+                    del left[found.name]
+        return sorted(left)
+
+    def _fail(self, device: _Device) -> None:
+        device.is_online = False
+        if device.watch is not None:
+            device.watch.cancel()
+        if not device.is_calling and self._rng.random() < WIPED_SHARE:
+            device.point, device.settings = "", {}
+
+    async def _change(self) -> None:
+        name, device = self._rng.choice([*SETTINGS]), self._rng.choice(self._all)
+        await self._patiently(
+            partial(self._service.update, device.name, {name: self._rng.choice((*SETTINGS[name], None))})
+        )
+        self.counts["changes"] += 1
+
+    async def _watch(self, device: _Device) -> None:
+        """The sync that reports a change also fetches it, so the device has one source of its settings."""
+        async with self._service.watch(device.name, device.point) as changes:
+            async for _ in changes:
+                self.counts["pushed"] += 1
+                await self._sync(device)
+
+    async def _sync(self, device: _Device, readings: dict[str, Any] | None = None) -> None:
+        """Syncs until the device has reported all that it has taken."""
+        if device.is_calling:
+            return
+        device.is_calling = True
+        try:
+            while True:
+                report = readings if device.is_reported else device.settings | (readings or {})
+                sync = partial(
+                    self._service.sync, device.name, device.point, report, replace=not device.is_reported
+                )
+                changes, device.is_reported = await self._patiently(sync), True
+                self.counts.update(syncs=1, full=changes.full)
+                device.take(changes)
+                if not changes:
+                    return
+        finally:
+            device.is_calling = False
+
+    async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
+        failures = 0
+        while True:
+            try:
+                return await call()
+            except HoldfastError as problem:
+                is_told = isinstance(problem, BusyError)
+                failures += not is_told
+                if is_final(problem) or failures > FAILURES_MAX:
+                    raise
+                self.counts["told_to_wait" if is_told else "errors"] += 1
+                await asyncio.sleep(problem.retry_after_ms / 1000 or self._rng.random())
+
+    async def _for_each(self, devices: Iterable[_Device], act: Callable[[_Device], Awaitable[None]]) -> None:
+        waiting, self.done = iter(devices), 0
+
+        async def work() -> None:
+            for device in waiting:
+                await act(device)
+                self.done += 1
+
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(CALLS_AT_ONCE):
+                tasks.create_task(work())
+
+
+async def _repeat(rate: float, act: Callable[[], Any]) -> None:
+    """Starts `act` so many times a second, as far as it keeps up."""
+    loop, room = asyncio.get_running_loop(), asyncio.Semaphore(CALLS_AT_ONCE)
+    due = loop.time()
+    async with asyncio.TaskGroup() as tasks:
+        while rate:
+            await room.acquire()
+            tasks.create_task(act()).add_done_callback(lambda _: room.release())
+            due = max(due + 1 / rate, loop.time() - 1)
+            await asyncio.sleep(due - loop.time())

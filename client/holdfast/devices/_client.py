@@ -1,0 +1,234 @@
+"""`client.devices`: checks arguments and names results. `_remote.py` or `_fake.py` makes the calls."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Literal, Protocol, Self
+
+from holdfast._bulk.operations import BulkOperations
+from holdfast._documents import methods, patches
+from holdfast._protocol.argument_types import invalid, real, text, wrong_type
+from holdfast._protocol.arguments import checked_revision
+from holdfast.devices._results import Changes, Device, changes_of, device_of
+from holdfast.v1 import devices_pb2 as pb
+
+Patch = Mapping[str, Any]
+
+
+class Service(Protocol):
+    """holdfast.v1.Devices. Methods raise HoldfastError."""
+
+    async def call(self, method: str, request: Any, timeout_s: float) -> Any: ...
+
+    def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]: ...
+
+
+class DeviceWatch:
+    """An async iterator over `Changes`. Close it, as `async with` does. A cancelled wait loses nothing."""
+
+    def __init__(self, responses: AsyncGenerator[pb.DevicesWatchResponse], check: Callable[[], None]) -> None:
+        self._responses, self._check = responses, check
+        self._next: asyncio.Future[pb.DevicesWatchResponse] | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Changes:
+        self._check()
+        if self._next is None:
+            self._next = asyncio.ensure_future(anext(self._responses))
+            self._next.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await asyncio.wait([waited := self._next])
+        if waited.cancelled():
+            raise StopAsyncIteration
+        if self._next is waited:
+            self._next = None
+        return changes_of(waited.result())
+
+    async def aclose(self) -> None:
+        """Ends the watch, also for a task that waits for it."""
+        waited, self._next = self._next, None
+        if waited is not None:
+            waited.cancel()
+            await asyncio.wait([waited])
+        with suppress(RuntimeError):  # another task is closing it
+            await self._responses.aclose()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def __del__(self) -> None:
+        if self._next is not None:
+            with suppress(RuntimeError):  # its loop is closed
+                self._next.get_loop().call_soon_threadsafe(self._next.cancel)
+
+
+class Devices:
+    """The device documents in the client's namespace, which must not evict.
+
+    A patch is a dict: inner dicts are merged, None deletes, and all else replaces. Errors are those of
+    `Client`; `InvalidError.field` is a path such as "desired/net/mtu".
+    """
+
+    def __init__(self, client: BulkOperations, service: Service) -> None:
+        self._client, self._service = client, service
+
+    async def update(
+        self,
+        device: str,
+        desired: Patch | None = None,
+        *,
+        reported: Patch | None = None,
+        labels: Mapping[str, str | None] | None = None,
+        replace: bool = False,
+        if_revision: int | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Patches the given sections, all or none, and returns their revision. Creates a missing document.
+
+        With `replace`, their other fields are deleted. With `if_revision`, ConditionFailedError is raised
+        unless that is their revision. The revision of several sections is the highest.
+        """
+        request = pb.DevicesUpdateRequest(
+            device=text(device, "device"),
+            desired=_json(desired, "desired"),
+            reported=_json(reported, "reported"),
+            labels=_json(labels, "labels"),
+            replace=_flag(replace, "replace"),
+            if_revision=_revision(if_revision),
+            request_id=secrets.token_urlsafe(6),
+        )
+        return int((await self._call("Update", request, timeout_s)).revision)
+
+    async def get(self, device: str, *, timeout_s: float | None = None) -> Device | None:
+        """The document; None if there is none."""
+        found = await self._call("Get", pb.DevicesGetRequest(device=text(device, "device")), timeout_s)
+        return device_of(found.document) if found.HasField("document") else None
+
+    async def sync(
+        self,
+        device: str,
+        since: str | None = None,
+        reported: Patch | None = None,
+        *,
+        replace: bool = False,
+        timeout_s: float | None = None,
+    ) -> Changes:
+        """The call of a device: stores its report, and returns the desired fields changed since a point.
+
+        `since` is `point` of the last changes that it has applied. With `replace`, the report is its whole
+        state. After BusyError, wait for its `retry_after_ms`. It is safe to repeat after any error.
+        """
+        request = pb.DevicesSyncRequest(
+            device=text(device, "device"),
+            since=_point(since),
+            reported=_json(reported, "reported"),
+            replace=_flag(replace, "replace"),
+            request_id="" if reported is None else secrets.token_urlsafe(6),
+        )
+        return changes_of(await self._call("Sync", request, timeout_s))
+
+    def watch(
+        self,
+        device: str,
+        since: str | None = None,
+        *,
+        section: Literal["desired", "reported", "labels"] = "desired",
+    ) -> DeviceWatch:
+        """What was missed since a point, if anything, and then each change. It outlasts outages."""
+        request = pb.DevicesWatchRequest(
+            device=text(device, "device"), since=_point(since), section=text(section, "section")
+        )
+        return DeviceWatch(self._service.watch(self._completed(request)), lambda: self._client._home.check())  # noqa: PLW0108 - keeps the client alive
+
+    async def list(
+        self,
+        prefix: str = "",
+        *,
+        labels: Mapping[str, str] | None = None,
+        differs: bool = False,
+        silent_for: float | timedelta = 0,
+        timeout_s: float | None = None,
+    ) -> AsyncIterator[Device]:
+        """The devices that meet all conditions. Nodes examine every document with the prefix.
+
+        Args:
+            prefix: of their names.
+            labels: that they have.
+            differs: their delta is not empty.
+            silent_for: they were not heard for so many seconds, or never.
+            timeout_s: for each page.
+        """
+        seconds = silent_for.total_seconds() if isinstance(silent_for, timedelta) else silent_for
+        if not 0 <= real(seconds, "silent_for") < 1e10:
+            raise invalid("silent_for", f"must be from 0 to 1e10 seconds, not {seconds}")
+        wanted = patches.checked({} if labels is None else labels, "labels")
+        request = pb.DevicesListRequest(
+            prefix=text(prefix, "prefix"),
+            labels={name: text(value, patches.where(("labels", name))) for name, value in wanted.items()},
+            differs=_flag(differs, "differs"),
+            silent_ms=round(1000 * seconds),
+            limit=methods.PAGE_MAX,
+        )
+        while True:
+            page = await self._call("List", request, timeout_s)
+            for document in page.documents:
+                yield device_of(document)
+            if not page.next:
+                return
+            request.page = page.next
+
+    async def delete(
+        self, device: str, *, if_revision: int | None = None, timeout_s: float | None = None
+    ) -> bool:
+        """Deletes the document; False: there was none. if_revision: that of `desired`."""
+        request = pb.DevicesDeleteRequest(device=text(device, "device"), if_revision=_revision(if_revision))
+        return bool((await self._call("Delete", request, timeout_s)).deleted)
+
+    async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
+        """The JSON Schema of the namespace, if it has one."""
+        found = await self._call("GetSchema", pb.DevicesGetSchemaRequest(), timeout_s)
+        return json.loads(found.schema) if found.schema else None
+
+    async def set_schema(self, schema: Mapping[str, Any] | None, *, timeout_s: float | None = None) -> None:
+        """Sets the JSON Schema that `desired` must satisfy after each later update. None removes it."""
+        await self._call("SetSchema", pb.DevicesSetSchemaRequest(schema=_json(schema, "schema")), timeout_s)
+
+    def _completed(self, request: Any) -> Any:
+        self._client._home.check()
+        methods.check_request(request)
+        request.namespace = self._client.namespace
+        return request
+
+    async def _call(self, method: str, request: Any, timeout_s: float | None) -> Any:
+        return await self._service.call(method, self._completed(request), self._client._timeout(timeout_s))
+
+
+def _json(given: object, section: str) -> str:
+    return (
+        "" if given is None else patches.within_size(patches.dumps(patches.checked(given, section)), section)
+    )
+
+
+def _point(given: object) -> str:
+    if not isinstance(given, str | None):
+        raise wrong_type("since", "`point` of earlier changes (str)", given)
+    return text(given or "", "since")
+
+
+def _revision(given: int | None) -> int | None:
+    return None if given is None else checked_revision("if_revision", given)
+
+
+def _flag(given: object, field: str) -> bool:
+    if not isinstance(given, bool):
+        raise wrong_type(field, "True or False", given)
+    return given

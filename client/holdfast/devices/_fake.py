@@ -1,0 +1,54 @@
+"""The devices of `holdfast.testing`: the code of the nodes, over the fake's keys."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from holdfast._documents import methods
+from holdfast._protocol import wire
+from holdfast.errors import Reason, error
+
+
+class FakeDevices:
+    """`_client.Service` and `methods.Store` over a `FakeBackend`."""
+
+    elapsed_ms = 0
+
+    def __init__(self, backend: Any) -> None:
+        self._backend = backend
+        self.now_ms: int = backend.now_ms
+
+    async def call(self, method: str, request: Any, timeout_s: float) -> Any:
+        del timeout_s
+        await asyncio.sleep(0)
+        with self._backend.calling("devices." + method.replace("Schema", "_schema").lower()):
+            return await methods.UNARY[method](self, request)
+
+    async def watch(self, request: Any) -> AsyncGenerator[Any]:
+        waiting = self._backend.watches.waiting
+        with self._backend.calling("devices.watch"):
+            pass
+        while not self._backend.closed:
+            response = await methods.missed(self, request)
+            if response.point != request.since:
+                request.since = response.point
+                yield response
+            else:
+                waiting.append(asyncio.get_running_loop().create_future())
+                await waiting[-1]
+        raise error(Reason.STOPPED, "the client was closed")
+
+    async def ask(self, operation: wire.OperationMessage) -> wire.Result:
+        self.now_ms = max(1, self._backend.now_ms)
+        result: wire.Result = self._backend.store.apply(operation, self._backend.now_ms)
+        if result.HasField("error"):
+            raise wire.failure(result.error, result.revision)
+        return result
+
+    async def schema(self) -> str:
+        return (await methods.get_schema(self)).schema
+
+    def place_of(self, key: bytes) -> bytes:
+        return key

@@ -1,0 +1,98 @@
+"""What the calls for devices return."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from holdfast._documents import patches
+from holdfast._documents.section import Stamp
+from holdfast._protocol.argument_types import wrong_type
+
+
+class Section(dict[str, Any]):
+    """The values of a section. Changing this dict changes nothing in the cluster.
+
+    Attributes:
+        revision: of its last change, for `if_revision`; 0: there was none.
+        point: for `since`.
+        stamps: revision and time of each field, by JSON Pointer such as "/net/mtu". Empty in a list.
+    """
+
+    revision: int
+    point: str
+    stamps: dict[str, Stamp]
+
+
+@dataclass(frozen=True)
+class Device:
+    """A device's document. Times are ms since 1970.
+
+    Attributes:
+        labels: empty if the caller is the device itself.
+        delta: the desired fields that are not reported with the same value.
+        heard_ms: its last sync or report, up to 30 s early. None: never.
+    """
+
+    name: str
+    desired: Section
+    reported: Section
+    labels: Section
+    delta: dict[str, Any]
+    created_ms: int
+    heard_ms: int | None
+
+
+@dataclass(frozen=True)
+class Changes:
+    """What a device has missed. False if that is nothing.
+
+    Attributes:
+        patch: the fields that were set, and None for those that were deleted.
+        point: the next `since`. Store it together with the settings.
+        full: `patch` is the whole section, and all other settings are gone.
+        missing: in a watch: there is no document.
+    """
+
+    patch: dict[str, Any]
+    point: str
+    full: bool = False
+    missing: bool = False
+
+    def applied_to(self, settings: Mapping[str, Any]) -> dict[str, Any]:
+        """The settings after these changes, as a new dict."""
+        if not isinstance(settings, Mapping):
+            raise wrong_type("settings", "a dict", settings)
+        return copy.deepcopy(patches.merged({} if self.full else settings, self.patch))
+
+    def __bool__(self) -> bool:
+        return self.full or bool(self.patch)
+
+
+def changes_of(message: Any) -> Changes:
+    return Changes(
+        json.loads(message.patch or "{}"), message.point, message.full, getattr(message, "missing", False)
+    )
+
+
+def device_of(message: Any) -> Device:
+    desired, reported, labels = map(_section, (message.desired, message.reported, message.labels))
+    return Device(
+        message.device,
+        desired,
+        reported,
+        labels,
+        json.loads(message.delta),
+        message.created_ms,
+        message.heard_ms or None,
+    )
+
+
+def _section(message: Any) -> Section:
+    found = Section(json.loads(message.json or "{}"))
+    found.revision, found.point = message.revision, message.point
+    found.stamps = {field.path: Stamp(field.revision, field.time_ms) for field in message.fields}
+    return found

@@ -1,0 +1,143 @@
+/* A device in C, on plain HTTP/2: no gRPC or protobuf library.
+ *
+ *   cc device.c -o device -lcurl -lcjson -lcjson_utils -lm
+ *   ./device http://127.0.0.1:7400 NAME SECONDS
+ *
+ * For https://, set HOLDFAST_TLS_CA, _CERT and _KEY. cJSON keeps numbers as doubles, and strings up to a NUL.
+ */
+#include <cjson/cJSON_Utils.h>
+#include <curl/curl.h>
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/random.h>
+#include <time.h>
+
+#define ROOM (160 * 1024) /* for the largest patch; your settings need less */
+
+static unsigned char request[ROOM], response[ROOM];
+static size_t sent, received;
+static long status, retry_after_ms;
+static cJSON *settings; /* a real device keeps these two in one file */
+static char point[25];
+
+/* A string field: its number, its length in groups of 7 bits, its bytes. */
+static void add(int number, const char *text) {
+    size_t length = strlen(text), left = length;
+    if (sent + length + 8 > ROOM) abort();
+    request[sent++] = number << 3 | 2;
+    for (; left > 127; left >>= 7) request[sent++] = left | 128;
+    request[sent++] = left;
+    memcpy(request + sent, text, length);
+    sent += length;
+}
+
+static unsigned long long varint(size_t *at) {
+    unsigned long long value = 0;
+    for (int shift = 0; *at < received && shift < 64; shift += 7) {
+        value |= (response[*at] & 127ULL) << shift;
+        if (response[(*at)++] < 128) break;
+    }
+    return value;
+}
+
+static size_t on_body(char *data, size_t one, size_t size, void *unused) {
+    if (received + size > ROOM) return 0;
+    memcpy(response + received, data, size);
+    received += size;
+    return size;
+}
+
+/* Headers and trailers. */
+static size_t on_header(char *data, size_t one, size_t size, void *unused) {
+    char line[256];
+    snprintf(line, sizeof line, "%.*s", (int)size, data);
+    sscanf(line, "grpc-status: %ld", &status);
+    sscanf(line, "holdfast-retry-after-ms: %ld", &retry_after_ms);
+    if (status > 0 && !strncmp(line, "grpc-message:", 13)) fputs(line, stderr);
+    return size;
+}
+
+/* Sends the request; returns whether it has succeeded. */
+static int call(const char *url) {
+    CURL *curl = curl_easy_init();
+    struct curl_slist *headers = curl_slist_append(NULL, "content-type: application/grpc");
+    headers = curl_slist_append(curl_slist_append(headers, "te: trailers"), "grpc-timeout: 30S");
+    for (int i = 1; i < 5; i++) request[i] = (sent - 5) >> (32 - 8 * i); /* a zero, then the length */
+    received = retry_after_ms = 0, status = -1;
+    curl_easy_setopt(curl, CURLOPT_URL, url);
+    curl_easy_setopt(curl, CURLOPT_NOPROXY, "*");
+    curl_easy_setopt(curl, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_2_PRIOR_KNOWLEDGE);
+    curl_easy_setopt(curl, CURLOPT_HTTPHEADER, headers);
+    curl_easy_setopt(curl, CURLOPT_POSTFIELDS, request);
+    curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE, (long)sent);
+    curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_body);
+    curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, on_header);
+    curl_easy_setopt(curl, CURLOPT_TIMEOUT, 35L);
+    if (getenv("HOLDFAST_TLS_CA")) curl_easy_setopt(curl, CURLOPT_CAINFO, getenv("HOLDFAST_TLS_CA"));
+    curl_easy_setopt(curl, CURLOPT_SSLCERT, getenv("HOLDFAST_TLS_CERT"));
+    curl_easy_setopt(curl, CURLOPT_SSLKEY, getenv("HOLDFAST_TLS_KEY"));
+    CURLcode code = curl_easy_perform(curl);
+    if (code) fprintf(stderr, "%s\n", curl_easy_strerror(code));
+    curl_easy_cleanup(curl);
+    curl_slist_free_all(headers);
+    return !code && !status;
+}
+
+/* Reports the settings and takes what was missed. 1: they have changed, 0: they have not, -1: an error. */
+static int sync_once(const char *url, const char *name) {
+    char *report = cJSON_PrintUnformatted(settings), next[sizeof point] = "";
+    sent = 5;
+    add(1, "fleet"), add(2, name), add(3, point), add(4, report);
+    request[sent++] = 5 << 3, request[sent++] = 1; /* replace */
+    free(report);
+    if (!call(url)) return -1;
+
+    size_t patch_at = 0, patch_size = 0;
+    int full = 0;
+    for (size_t at = 5; at < received;) {
+        unsigned long long tag = varint(&at), value = varint(&at);
+        if (tag == 3 << 3) full = value;
+        if ((tag & 7) == 0) continue;
+        if ((tag & 7) != 2 || value > received - at) return -1;
+        if (tag >> 3 == 1) patch_at = at, patch_size = value;
+        if (tag >> 3 == 2) snprintf(next, sizeof next, "%.*s", (int)value, response + at);
+        at += value;
+    }
+    if (patch_size) {
+        cJSON *patch = cJSON_ParseWithLength((char *)response + patch_at, patch_size);
+        if (!patch) return -1;
+        if (full) cJSON_Delete(settings), settings = cJSON_CreateObject();
+        settings = cJSONUtils_MergePatchCaseSensitive(settings, patch);
+        cJSON_Delete(patch);
+    }
+    strcpy(point, next);
+    return patch_size > 0;
+}
+
+static double chance(void) {
+    unsigned short bits = 0;
+    return getrandom(&bits, sizeof bits, 0) > 0 ? bits / 65536.0 : 0.5;
+}
+
+static void rest(double seconds) {
+    nanosleep(&(struct timespec){seconds, 1e9 * fmod(seconds, 1)}, NULL);
+}
+
+int main(int count, char **words) {
+    if (count != 4 || atof(words[3]) <= 0) return fputs("usage: device URL NAME SECONDS\n", stderr), 2;
+    char url[512];
+    snprintf(url, sizeof url, "%s/holdfast.v1.Devices/Sync", words[1]);
+    settings = cJSON_CreateObject();
+    for (double pause = 1;;) {
+        int result = sync_once(url, words[2]);
+        pause = result < 0 ? fmin(2 * pause, 300) : 1;
+        if (result < 0) rest(retry_after_ms ? retry_after_ms / 1e3 : pause * chance());
+        if (result == 0) rest(atof(words[3]) * (0.5 + chance()));
+        if (result > 0) { /* the next sync reports them */
+            char *text = cJSON_PrintUnformatted(settings);
+            puts(text), fflush(stdout), free(text);
+        }
+    }
+}

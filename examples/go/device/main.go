@@ -1,0 +1,105 @@
+// A device in Go. Usage: device HOST:PORT NAME
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"fleet/holdfast"
+	pb "fleet/holdfast/v1"
+)
+
+const syncEvery = 5 * time.Minute
+
+type object = map[string]interface{}
+
+// merge applies a JSON merge patch.
+func merge(target interface{}, patch object) object {
+	result, ok := target.(object)
+	if !ok {
+		result = object{}
+	}
+	for name, value := range patch {
+		if inner, ok := value.(object); ok {
+			result[name] = merge(result[name], inner)
+		} else if value == nil {
+			delete(result, name)
+		} else {
+			result[name] = value
+		}
+	}
+	return result
+}
+
+// waitForChange returns when there is something to fetch, or it is time to sync anyway.
+func waitForChange(devices pb.DevicesClient, name, point string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), syncEvery/2+time.Duration(rand.Int63n(int64(syncEvery))))
+	defer cancel()
+	watch, err := devices.Watch(ctx, &pb.DevicesWatchRequest{Namespace: "fleet", Device: name, Since: point})
+	for err == nil {
+		var change *pb.DevicesWatchResponse
+		if change, err = watch.Recv(); ctx.Err() != nil || err == nil && change.Point != point {
+			return nil
+		}
+	}
+	return err
+}
+
+func must(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func main() {
+	rand.Seed(time.Now().UnixNano())
+	security, err := holdfast.Credentials()
+	must(err)
+	conn, err := grpc.Dial(os.Args[1], security)
+	must(err)
+	devices, name, pause := pb.NewDevicesClient(conn), os.Args[2], time.Second
+	settings, point := object{}, "" // a real device keeps these two in one file
+	for {
+		var trailer metadata.MD
+		report, _ := json.Marshal(settings)
+		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		missed, err := devices.Sync(ctx, &pb.DevicesSyncRequest{
+			Namespace: "fleet", Device: name, Since: point, Reported: string(report), Replace: true,
+		}, grpc.Trailer(&trailer))
+		cancel()
+		if err == nil && missed.Patch != "" { // the next sync reports them
+			var patch object
+			decoder := json.NewDecoder(strings.NewReader(missed.Patch))
+			decoder.UseNumber()
+			must(decoder.Decode(&patch))
+			if missed.Full {
+				settings = object{}
+			}
+			settings, point = merge(settings, patch), missed.Point
+			text, _ := json.Marshal(settings)
+			fmt.Println(string(text))
+		} else if err == nil {
+			pause, err = time.Second, waitForChange(devices, name, point)
+		}
+		if err != nil {
+			log.Print(err)
+			wait := time.Duration(rand.Int63n(int64(pause)))
+			if told := trailer.Get("holdfast-retry-after-ms"); len(told) > 0 {
+				wait, _ = time.ParseDuration(told[0] + "ms")
+			}
+			time.Sleep(wait)
+			if pause < syncEvery {
+				pause *= 2
+			}
+		}
+	}
+}
