@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
 from grpc_health.v1 import health_pb2
@@ -43,7 +43,7 @@ from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.network.direct_port import DirectPort
+from holdfast_node.network.direct_port import DirectPort, advertised_port
 from holdfast_node.network.http import HttpServer, Page
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.node import addresses as address_book
@@ -146,6 +146,7 @@ class NodeParts:
             feature_level=directory.active_level,
             incarnation=directory.cluster_incarnation,
             gate=self._gate,
+            direct_port_at=lambda at: next((h.direct_port for h in self._hellos() if h.address == at), 0),
             node_proofs=NodeProofs(self._is_proof_of_node, tls.names_a_node if tls else lambda _: False),
         )
         self._cache = CacheService(self._served, self._forwarder)
@@ -173,9 +174,11 @@ class NodeParts:
             )
             self._stopping.set()
 
+    def _hellos(self) -> Iterator[Hello]:
+        return filter(None, (self._transport.last_hello(node.id) for node in self._core.addresses.nodes()))
+
     def _is_proof_of_node(self, proof: bytes) -> bool:
-        hellos = (self._transport.last_hello(node.id) for node in self._core.addresses.nodes())
-        return proof == self._forwarder.proof or any(hello and hello.call_proof == proof for hello in hellos)
+        return proof == self._forwarder.proof or any(hello.call_proof == proof for hello in self._hellos())
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -239,6 +242,7 @@ class NodeParts:
             program_level=LEVEL_MAX,
             tls=config.tls_mode,
             call_proof=self._forwarder.proof,
+            direct_port=advertised_port(config),
             insecure=bool(config.exposed()),
         )
         return TcpTransport(hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls)
@@ -348,11 +352,12 @@ class NodeParts:
         server = grpc_port.server(self.config, Guard(self._served, self.config))
         leader = LeaderCalls(self._served, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
+        devices = DevicesService(self._served, self._core, self._forwarder).handler()
         server.add_generic_rpc_handlers(
             (
                 self._cache.handler(),
                 WatchService(self._served).handler(),
-                DevicesService(self._served, self._core, self._cache.unary, self._forwarder).handler(),
+                devices,
                 PlacementService(self._served, self._node, self._core, self._forwarder).handler(),
                 AccessService(self._served, access).handler(),
                 BackupService(self._served, self._core, access).handler(),
@@ -365,6 +370,11 @@ class NodeParts:
             self._stack.push_async_callback(direct.close)
             self._served.direct_address = direct.open()
         await self._stack.enter_async_context(grpc_port.serving(server, self.config, self._tls))
+        if self.config.device_port:
+            second = grpc_port.server(self.config, Guard(self._served, self.config), for_devices=True)
+            second.add_generic_rpc_handlers((devices,))
+            add_HealthServicer_to_server(self._health_service, second)
+            await self._stack.enter_async_context(grpc_port.serving_devices(second, self.config, self._tls))
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True

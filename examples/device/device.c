@@ -63,7 +63,7 @@ static size_t on_header(char *data, size_t one, size_t size, void *unused) {
 static int call(const char *url) {
     CURL *curl = curl_easy_init();
     struct curl_slist *headers = curl_slist_append(NULL, "content-type: application/grpc");
-    headers = curl_slist_append(curl_slist_append(headers, "te: trailers"), "grpc-timeout: 30S");
+    headers = curl_slist_append(curl_slist_append(headers, "te: trailers"), "grpc-timeout: 120S");
     for (int i = 1; i < 5; i++) request[i] = (sent - 5) >> (32 - 8 * i); /* a zero, then the length */
     received = retry_after_ms = 0, status = -1;
     curl_easy_setopt(curl, CURLOPT_URL, url);
@@ -74,7 +74,7 @@ static int call(const char *url) {
     curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE, (long)sent);
     curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_body);
     curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, on_header);
-    curl_easy_setopt(curl, CURLOPT_TIMEOUT, 35L);
+    curl_easy_setopt(curl, CURLOPT_TIMEOUT, 125L);
     if (getenv("HOLDFAST_TLS_CA")) curl_easy_setopt(curl, CURLOPT_CAINFO, getenv("HOLDFAST_TLS_CA"));
     curl_easy_setopt(curl, CURLOPT_SSLCERT, getenv("HOLDFAST_TLS_CERT"));
     curl_easy_setopt(curl, CURLOPT_SSLKEY, getenv("HOLDFAST_TLS_KEY"));

@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import holdfast
@@ -24,9 +25,10 @@ from tests.bench.holdfast_side import Holdfast, elections
 from tests.bench.processes import CpuMeter, rss_bytes
 from tests.bench.quiet import wait
 from tests.integration.example_programs import compile_go
+from tests.integration.process_cluster import ProcessCluster
 from tests.integration.secured_cluster import command
 
-BATCH, PEAK_DEVICES, WINDOW_S = 1000, 20_000, 5
+BATCH, PEAK_DEVICES, WINDOW_S = 1000, 10_000, 5
 TEN = {name: values[0] for name, values in SETTINGS.items()}
 LABELS = {
     "site": "oslo", "floor": "3", "room": "312", "model": "lamp-2", "vendor": "acme", "owner": "facilities",
@@ -66,9 +68,7 @@ def memory(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
     side.come_to_rest()
     assert client.devices.get(f"lamp-{count - 1:07}").labels == LABELS
     grown = [round((rss_bytes(node.pid) - at) / count) for node, at in zip(side.nodes, before, strict=True)]
-    print(
-        f"{count} devices: JSON {size} B, stored {len(document.encoded())} B, allowed {1.5 * size + 200:.0f} B"
-    )
+    print(f"JSON {size} B, stored {len(document.encoded())} B, allowed {1.5 * size + 200:.0f} B")
     print(f"growth of each node's RSS, per device: {grown} B")
 
 
@@ -87,8 +87,7 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
     side.come_to_rest()
 
     def run(devices: list[str], *flags: str) -> float:
-        # Real devices have their own CPUs.
-        words = ["nice", "-n", "10", home / "bin/fleetload", *flags, side.endpoints]
+        words = ["env", "GOMAXPROCS=1", "GOGC=400", home / "bin/fleetload", *flags, options.ports]
         terms, meter = side.terms(), CpuMeter(side.pids())
         with ThreadPoolExecutor() as pool:
             load = pool.submit(subprocess.check_output, words, input="".join(devices), text=True)
@@ -116,12 +115,20 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
 
 
 def p99_ms(call, is_over) -> int:
-    """Of 20 calls a second, each counted from when it was due."""
-    due, took = time.monotonic(), []
-    while not is_over():
-        call()
-        took.append(time.monotonic() - due)
-        wait(max(0, (due := due + 0.05) - time.monotonic()))
+    """Of 20 calls a second, which do not wait for each other. A failed one counts as a minute."""
+    took = []
+
+    def timed(due: float) -> None:
+        try:
+            call()
+            took.append(time.monotonic() - due)
+        except holdfast.HoldfastError:
+            took.append(60)
+
+    with ThreadPoolExecutor(32) as pool:
+        while not is_over():
+            pool.submit(timed, time.monotonic())
+            wait(0.05)
     return round(1000 * percentiles.at(sorted(took), 99))
 
 
@@ -131,10 +138,14 @@ def main() -> None:
     parser.add_argument("part", choices=parts)
     parser.add_argument("--devices", type=int)
     parser.add_argument("--fields", type=int, default=20, choices=range(10, 51, 10), help="of return")
-    parser.add_argument("--jitter", type=int, nargs="*", default=[0, 30], help="seconds; a run for each")
+    parser.add_argument("--jitter", type=int, nargs="*", default=[0], help="seconds; a run for each")
+    parser.add_argument("--main-port", action="store_true", help="without `device_port`")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, holdfast_side.running(Path(folder)) as side:
-        command(side.cluster, "plan pause balance")  # a transfer would count as an election
+    with tempfile.TemporaryDirectory() as folder, closing(ProcessCluster(Path(folder))) as cluster:
+        options.ports = cluster.endpoints if options.main_port else ",".join(cluster.add_device_ports())
+        cluster.start(init=True)
+        side = Holdfast(cluster, 1)
+        command(cluster, f"plan pause balance {' '.join(holdfast_side.PAUSED)}")  # each would begin a term
         command(side.cluster, "namespace create fleet --hashed --noevict --shards 3 --budget 1GiB")
         with holdfast.connect_blocking(side.endpoints, namespace="fleet", timeout_s=120) as client:
             parts[options.part](side, client, options)

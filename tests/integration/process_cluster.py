@@ -194,6 +194,13 @@ class ProcessCluster:
     def endpoints(self) -> str:
         return ",".join(node.address for node in self.nodes.values())
 
+    def add_device_ports(self) -> list[str]:
+        """Call before the start. Returns the addresses."""
+        ports = free_ports(len(self.nodes))
+        for node, port in zip(self.nodes.values(), ports, strict=True):
+            node.config.write_text(f"device_port = {port}\n{node.config.read_text()}")
+        return [f"127.0.0.1:{port}" for port in ports]
+
     def join(self, through: int = 1, listens_on: str = "") -> NodeProcess:
         """Adds a node through another one and waits until it is ready. listens_on: a name of the host."""
         number = max(self.nodes) + 1

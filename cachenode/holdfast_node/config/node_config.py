@@ -98,6 +98,7 @@ class Config:
     advertised_peer_port: int
     direct: bool
     direct_port: int  # 0: the default
+    device_port: int  # 0: none
     processes: int
     http_address: str
     zone: str
@@ -180,6 +181,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         advertised_peer_port=own.peer_port or top["peer_port"],
         direct=top["direct"],
         direct_port=top["direct_port"],
+        device_port=top["device_port"],
         processes=top["processes"],
         http_address=top["http_address"] or own.http,
         zone=top["zone"] or own.zone,

@@ -20,6 +20,7 @@ def of_host(config: Config) -> list[Config]:
         addresses = (node.address, node.http_address, peer_address(node.address, node.peer_port))
         ports = [split_address("processes", address)[1] for address in addresses]
         ports += [node.direct_port or ports[0] + DIRECT_PORT_ABOVE] * node.direct
+        ports += [node.device_port] if node.device_port else []
         twice = used.intersection(ports) or (ports[:1] if node.join and node.advertise in listed else ())
         if twice:
             raise ConfigError(
@@ -53,5 +54,6 @@ def _further(first: Config, above: int) -> Config:
         peer_port=first.peer_port and first.peer_port + above,
         advertised_peer_port=first.advertised_peer_port and first.advertised_peer_port + above,
         direct_port=first.direct_port and first.direct_port + above,
+        device_port=first.device_port and first.device_port + above,
         audit=replace(first.audit, file=audit),
     )

@@ -78,6 +78,15 @@ SETTINGS: tuple[Setting, ...] = (
         "direct", bool, True, "Whether to offer the Python SDK the direct path, which is faster than gRPC."
     ),
     Setting(
+        "device_port",
+        int,
+        0,
+        "A second gRPC port, for the service Devices alone: a returning fleet then delays no other caller."
+        " Default: none.",
+        0,
+        65_535,
+    ),
+    Setting(
         "direct_port",
         int,
         0,

@@ -28,8 +28,16 @@ from holdfast_node.network.listener import Listener, PortInUseError, bind
 
 log = logging.getLogger(__name__)
 
+AS_NODE = "holdfast-node"
+"""A node that forwards opens with this word and its secret, in place of a token."""
 UNANSWERED_MS = 10_000
 """The kernel ends a connection whose client takes no bytes for so long."""
+
+
+def advertised_port(config: Config) -> int:
+    """0: the direct path is off."""
+    default = int(config.advertise.rpartition(":")[2]) + DIRECT_PORT_ABOVE
+    return (config.direct_port or default) if config.direct else 0
 
 
 class DirectCall(DirectConnection):
@@ -59,6 +67,9 @@ class DirectCall(DirectConnection):
         return f"ipv6:%5B{host}%5D:{port}" if ":" in host else f"ipv4:{host}:{port}"
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
+        scheme, _, secret = self._authorization.partition(" ")
+        if scheme == AS_NODE:
+            return ((AS_NODE, secret),)
         return (("authorization", self._authorization),) if self._authorization else ()
 
     def auth_context(self) -> dict[str, list[bytes]]:
@@ -118,8 +129,7 @@ class DirectPort:
             if hasattr(socket, "TCP_USER_TIMEOUT"):
                 each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
         self._listener = Listener(sockets, self._accepted)
-        name, _, advertised = config.advertise.rpartition(":")
-        return f"{name}:{config.direct_port or int(advertised) + DIRECT_PORT_ABOVE}"
+        return f"{config.advertise.rpartition(':')[0]}:{advertised_port(config)}"
 
     async def close(self) -> None:
         """Stops listening, and closes the connections after they could send their last answers."""

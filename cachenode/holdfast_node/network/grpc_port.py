@@ -1,4 +1,4 @@
-"""The gRPC port: its options and limits, and TLS with certificates that change while it is open."""
+"""The gRPC ports: their options and limits, and TLS with certificates that change while they are open."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ STREAMS_MAX = 10_000
 METADATA_BYTES_MAX = 16 * KIB
 RESERVED_FILES = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
-DIRECT_SHARE = 0.25
-"""Of the other file descriptors, for the direct port."""
+DIRECT_SHARE, DEVICE_SHARE = 0.25, 0.5
+"""Of the other file descriptors, for the direct port and the device port."""
 AGE_GRACE_MS = 60_000
 GRACE_S = 0.5
 """At shutdown: how long to wait for calls in progress."""
@@ -57,6 +57,17 @@ _OPTIONS = (
     ("grpc.http2.min_ping_interval_without_data_ms", 1000),
 )
 
+_FOR_DEVICES = {
+    "grpc.server.max_pending_requests": 50_000,
+    "grpc.server.max_pending_requests_hard_limit": 60_000,
+    "grpc.server_max_unrequested_time_in_server": 120,  # seconds
+    "grpc.http2.lookahead_bytes": 16 * KIB,
+    "grpc.max_receive_message_length": 256 * KIB,
+    # Each ping wakes a radio.
+    "grpc.keepalive_time_ms": 240_000,
+    "grpc.keepalive_timeout_ms": 60_000,
+}
+
 
 def check_free(address: str) -> None:
     """Raises PortInUseError if another process listens there.
@@ -67,12 +78,15 @@ def check_free(address: str) -> None:
         probe.close()
 
 
-def server(config: Config, interceptor: Any) -> grpc.aio.Server:
+def server(config: Config, interceptor: Any, *, for_devices: bool = False) -> grpc.aio.Server:
     """Creates a server without services and ports."""
     options = [
-        *_OPTIONS,
+        *(dict(_OPTIONS) | (_FOR_DEVICES if for_devices else {})).items(),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
-        ("grpc.max_allowed_incoming_connections", connections_max(config, _share(config))),
+        (
+            "grpc.max_allowed_incoming_connections",
+            connections_max(config, DEVICE_SHARE if for_devices else _share(config)),
+        ),
     ]
     if config.tls is not None:
         options.append(("grpc.max_connection_age_ms", config.tls.connection_age_ms))
@@ -81,7 +95,7 @@ def server(config: Config, interceptor: Any) -> grpc.aio.Server:
 
 
 def _share(config: Config) -> float:
-    return 1 - DIRECT_SHARE if config.direct else 1
+    return 1 - DIRECT_SHARE * config.direct - DEVICE_SHARE * bool(config.device_port)
 
 
 def connections_max(config: Config, share: float) -> int:
@@ -111,6 +125,22 @@ async def serving(
         if relay is not None:
             relay.start(bind(*split_address("address", config.address), "gRPC"))
         yield
+
+
+@contextlib.asynccontextmanager
+async def serving_devices(
+    server: grpc.aio.Server, config: Config, tls: NodeCertificates | None
+) -> AsyncIterator[None]:
+    """Keeps the device port open. With TLS it takes no plaintext in any mode. Raises PortInUseError."""
+    host = split_address("address", config.address)[0]
+    for probe in bind(host, config.device_port, "devices (`device_port`)"):
+        probe.close()
+    _add_port(server, f"{config.address.rpartition(':')[0]}:{config.device_port}", tls)
+    await server.start()
+    try:
+        yield
+    finally:
+        await server.stop(GRACE_S)
 
 
 def _add_admin_socket(server: grpc.aio.Server, folder: Path, stack: contextlib.AsyncExitStack) -> None:

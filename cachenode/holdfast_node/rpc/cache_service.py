@@ -35,7 +35,7 @@ class CacheService:
 
     def __init__(self, served: ServiceContext, forwarder: Forwarder) -> None:
         self._served = served
-        self.unary = Unary(served, PeerCalls(forwarder, served.now))
+        self._unary = Unary(served, PeerCalls(forwarder, served.now))
         self._history = HistoryCalls(served, forwarder)
         self._streams: set[CacheStream] = set()
 
@@ -98,7 +98,7 @@ class CacheService:
             timeout_s = limits.TIMEOUT_MS_DEFAULT / 1000 if remaining is None else remaining
             timeout_s = min(timeout_s, limits.TIMEOUT_MS_MAX / 1000)
             try:
-                answered = await self.unary.ask(asked, timeout_s, context)
+                answered = await self._unary.ask(asked, timeout_s, context)
             except HoldfastError as problem:
                 raise requests.as_given(problem, request) from None
             response = shape(asked.operation, answered)

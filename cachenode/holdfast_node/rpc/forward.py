@@ -10,6 +10,7 @@ There is one channel for each address. All channels are closed with the node.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import secrets
 from collections.abc import Callable
@@ -18,11 +19,13 @@ from typing import Any
 
 import grpc
 from holdfast._network.channel_pool import ChannelPool
+from holdfast._network.direct import OPENING, DirectConnection
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_node.access.gate import ANONYMOUS, NODE
 from holdfast_node.limits import MESSAGE_BYTES_MAX
 from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.direct_port import AS_NODE
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.access.callers import FOR_KEY, SECRET_KEY
 
@@ -61,6 +64,18 @@ class Forwarder(ChannelPool):
     def metadata(self, caller: str = NODE) -> tuple[tuple[str, str], ...]:
         """For a call that this node makes for a caller, by default for itself."""
         return ((SECRET_KEY, self._secret), (FOR_KEY, caller))
+
+    async def dial(self, host: str, port: int) -> DirectConnection:
+        """Opens the direct path of another node. Raises OSError."""
+        found = self._credentials() if self._credentials else None
+        context, name = (
+            (found.client_context, found.server_name or host.rstrip(".")) if found else (None, None)
+        )
+        _, connection = await asyncio.get_running_loop().create_connection(
+            DirectConnection, host, port, ssl=context, server_hostname=name
+        )
+        await connection.write(OPENING + f"{AS_NODE} {self._secret}".encode())
+        return connection
 
     async def call(
         self,

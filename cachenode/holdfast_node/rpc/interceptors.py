@@ -118,7 +118,7 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
                 request = _parsed(parse, data)
                 return await inner(request, context)
             except HoldfastError as problem:
-                failure = problem
+                failure = problem.with_traceback(None)  # or this frame would wait for the garbage collector
             except Exception:
                 log.exception("rpc.failed method=%s", method)
                 failure = error(
@@ -139,7 +139,11 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
                 and requests.refuses_repeats(request)
             ):
                 trailers += NO_REPEAT
-            return await context.abort(code, errors.message_of(failure), trailers)
+            # `context.abort` would leave the whole call to the garbage collector.
+            context.set_code(code)
+            context.set_details(errors.message_of(failure))
+            context.set_trailing_metadata(trailers)
+            return None
 
         return guarded
 
@@ -171,7 +175,9 @@ async def _ending_with_status(serve: Handler, parse: Parser, received: Any, cont
 
 async def _unknown(method: str, _: Any, context: Any) -> None:
     """Answers a call to a method that this version does not have."""
-    message = f"holdfast.v1 has no method {method}; server reflection lists those of this node"
+    message = (
+        f"holdfast.v1 has no method {method} on this port; server reflection lists those of the main one"
+    )
     problem = error(Reason.INVALID, message, field="method")
     code = grpc.StatusCode.UNIMPLEMENTED
     await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))

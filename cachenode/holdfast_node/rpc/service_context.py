@@ -39,6 +39,7 @@ class ServiceContext:
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
         gate, node_proofs: decide who may do what.
         direct_address: where clients reach the direct port; empty: it is closed.
+        direct_port_at: that port of the node with a gRPC address; 0: not known.
     """
 
     cluster_id: str
@@ -55,6 +56,7 @@ class ServiceContext:
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
     node_proofs: NodeProofs = field(default_factory=NodeProofs)
     direct_address: str = ""
+    direct_port_at: Callable[[str], int] = lambda _: 0
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def caller(self, context: Any) -> Caller:

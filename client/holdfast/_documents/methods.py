@@ -21,8 +21,9 @@ from holdfast.v1 import devices_pb2 as pb
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
-NAME_BYTES_MAX: Final = 128
-ID_BYTES_MAX: Final = 64
+_BYTES_MAX: Final = {"device": 128, "prefix": 128, "since": 64, "request_id": 64} | dict.fromkeys(
+    SECTIONS, patches.BYTES_MAX
+)
 PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
 SCAN_KEYS, SCANS_A_PAGE = 100, 20  # other work runs between two scans
 _FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
@@ -48,16 +49,11 @@ class Store(Protocol):
 
 def check_request(request: Any) -> None:
     """Checks the fields that several methods have. Raises INVALID."""
-    if hasattr(request, "device") and not request.device:
+    if not getattr(request, "device", True):
         raise invalid("device", "is required")
-    for field, limit in (
-        ("device", NAME_BYTES_MAX),
-        ("prefix", NAME_BYTES_MAX),
-        ("since", ID_BYTES_MAX),
-        ("request_id", ID_BYTES_MAX),
-    ):
-        if (size := len(getattr(request, field, "").encode())) > limit:
-            raise invalid(field, f"has {size} bytes, at most {limit} are allowed")
+    for field, value in request.ListFields():
+        if (limit := _BYTES_MAX.get(field.name)) and type(value) is str and len(value.encode()) > limit:
+            raise invalid(field.name, f"has {len(value.encode())} bytes, at most {limit} are allowed")
     if getattr(request, "section", "") not in ("", *SECTIONS):
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 

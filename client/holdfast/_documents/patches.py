@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from holdfast._protocol.argument_types import invalid, wrong_type
@@ -77,26 +78,24 @@ def checked(given: object, section: str) -> Json:
         raise wrong_type(
             section, "a dict", given, "json.loads(...)" if isinstance(given, str | bytes) else ""
         )
-    left = BYTES_MAX
-
-    def copy(value: Any, path: tuple[object, ...]) -> Any:
-        nonlocal left
-        if (left := left - 1) < 0:
-            raise invalid(section, f"has more than {BYTES_MAX} bytes")
-        if value is None or isinstance(value, (str, int, float)):
-            return _scalar(value, path)
-        if value is _Twice:
-            raise invalid(where(path), "is given twice")
-        if len(path) > LEVELS_MAX:
-            raise invalid(where(path), f"is nested beyond {LEVELS_MAX} levels")
-        if isinstance(value, list | tuple):
-            return [copy(item, (*path, at)) for at, item in enumerate(value)]
-        if not isinstance(value, Mapping):
-            raise wrong_type(where(path), "str, int, float, bool, None, list or dict", value)
-        return {_name(name, path): copy(item, (*path, name)) for name, item in value.items()}
-
-    document: Json = copy(given, (section,))
+    document: Json = _copy(given, (section,), itertools.count())
     return document
+
+
+def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
+    if next(seen) > BYTES_MAX:
+        raise invalid(where(path[:1]), f"has more than {BYTES_MAX} bytes")
+    if value is None or isinstance(value, (str, int, float)):
+        return _scalar(value, path)
+    if value is _Twice:
+        raise invalid(where(path), "is given twice")
+    if len(path) > LEVELS_MAX:
+        raise invalid(where(path), f"is nested beyond {LEVELS_MAX} levels")
+    if isinstance(value, list | tuple):
+        return [_copy(item, (*path, at), seen) for at, item in enumerate(value)]
+    if not isinstance(value, Mapping):
+        raise wrong_type(where(path), "str, int, float, bool, None, list or dict", value)
+    return {_name(name, path): _copy(item, (*path, name), seen) for name, item in value.items()}
 
 
 def _name(name: object, path: tuple[object, ...]) -> Any:

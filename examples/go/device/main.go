@@ -71,7 +71,7 @@ func main() {
 	for {
 		var trailer metadata.MD
 		report, _ := json.Marshal(settings)
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		missed, err := devices.Sync(ctx, &pb.DevicesSyncRequest{
 			Namespace: "fleet", Device: name, Since: point, Reported: string(report), Replace: true,
 		}, grpc.Trailer(&trailer))

@@ -51,6 +51,7 @@ class Hello(NamedTuple):
     tls: str = ""
     insecure: bool = False
     call_proof: bytes = b""
+    direct_port: int = 0
 
 
 class Goodbye(NamedTuple):

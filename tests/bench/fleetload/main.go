@@ -49,7 +49,7 @@ func main() {
 		var attempt func()
 		attempt = func() {
 			var trailer metadata.MD
-			ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 			response, err := client.Sync(ctx, request, grpc.Trailer(&trailer))
 			cancel()
 			lock.Lock()

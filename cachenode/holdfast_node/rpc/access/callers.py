@@ -26,9 +26,10 @@ from holdfast_node.access.gate import ANONYMOUS, LOCAL, NODE, Claim, Gate
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
 from holdfast_node.access.table import NAME
 from holdfast_node.cache.op import KIND_NAMES, PUT, Op
+from holdfast_node.network.direct_port import AS_NODE
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
-SECRET_KEY: Final = "holdfast-node"  # noqa: S105 - the name of the metadata
+SECRET_KEY: Final = AS_NODE
 FOR_KEY: Final = "holdfast-for"
 _CLEARED: Final = ":cleared"
 
@@ -68,7 +69,7 @@ class Caller:
     @cached_property
     def claim(self) -> Claim:
         if self.is_forwarded:
-            return _forwarded(self._metadata.get(FOR_KEY, ""))
+            return _forwarded(self._metadata.get(FOR_KEY, NODE))
         if "authorization" in self._metadata:
             return Claim.of_authorization(self._metadata["authorization"])
         return Claim(self._connected_as())
@@ -93,10 +94,14 @@ class Caller:
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
         return other
 
-    def cleared(self) -> Caller:
-        """The same caller with a right to all keys, for a service that has made its own checks."""
-        other = Caller.__new__(Caller)
-        other.__dict__.update(self.__dict__, _is_cleared=True)
+    def cleared(self, namespace: str) -> Caller:
+        """The same caller with a right to all keys, for a service that has made its own checks.
+
+        It is this node unless its name is recorded, so that the operations of many callers can share a frame.
+        """
+        other, settings = Caller(self._gate, self._context, self._proofs), self._gate.settings_of(namespace)
+        other.claim = self.claim if settings.keep_authors or settings.audit_writes else Claim(NODE)
+        other._is_cleared = True
         return other
 
     @property

@@ -1,7 +1,11 @@
-"""Lets few calls work at a time, queues those that will be in time, and tells the others when to return.
+"""Serves calls in batches, queues those that will be in time, and tells the others when to return.
+
+gRPC hands over one call in each pass of the event loop. If each started at once, each would pay for a Raft
+round and a disk sync of its own, and the rest would wait inside gRPC, where nobody can answer them. So calls
+that arrive close together are first collected, and then started together.
 
 Each refused caller gets a later time than the one before it, at the pace at which calls are served. So a
-fleet that arrives together returns as an even stream, and few devices are refused twice.
+fleet that arrives together returns as an even stream.
 """
 
 from __future__ import annotations
@@ -10,19 +14,26 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
 
-WORKING_MAX: Final = 32
-TURN_S: Final = 0.25
-"""A call that takes longer is waiting for its shard, and no longer holds up others."""
-WAIT_S_MAX: Final = 2.0
-RETURN_S_MAX: Final = 600.0
+BATCH_MAX: Final = 32
+QUIET_S, COLLECT_S_MAX = 0.002, 0.03
+"""A batch starts when no call has arrived for the first time, or after the second."""
+URGENT_S, REFUSE_S_MAX = 15.0, 0.4
+"""A refusal costs half as much as a Sync, so serving comes first. But when refused calls have less than the
+first time left, others are about to expire inside gRPC, and a batch waits up to the second for them."""
+BATCH_S_MAX: Final = 0.1
+"""A call that takes longer is waiting for its shard, and no longer holds up the next batch."""
+SLOW_MAX: Final = 256
+"""With so many such calls, all new ones are refused: their retries would take the whole node."""
+WAITING_MAX: Final = 512
+"""With thousands of open calls, a pass of the garbage collector takes long enough to cause an election."""
+RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
-"""After so long without a queue, the times that were given out are forgotten."""
-OVERBOOKING: Final = 1.2
-"""Refusing takes CPU too, so the pace will be higher when the callers return."""
+"""After so long without a full batch, the times that were given out are forgotten."""
 
 
 class Admission:
@@ -30,58 +41,75 @@ class Admission:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._working = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
-        self._call_s = 0.02  # a moving average
-        self._booked_until = 0.0
-        self._crowded_at = 0.0
+        self._working: set[asyncio.Future[None]] = set()
+        self._slow: set[asyncio.Future[None]] = set()
+        self._timer: asyncio.TimerHandle | None = None  # None: idle
+        self._call_s = 0.002  # a moving average over full batches
+        self._arrived_at = self._urgent_at = self._booked_until = self._full_at = 0.0
+        self._is_full = False
 
     async def enter(self, timeout_s: float) -> Callable[[], None]:
-        """Waits for a turn, and returns the function that ends it. Raises BUSY."""
-        if self._working < WORKING_MAX:
-            self._working += 1
-        else:
-            await self._wait(min(WAIT_S_MAX, timeout_s / 2))
-        began, has_left = self._now(), False
-
-        def leave() -> None:
-            nonlocal has_left
-            if not has_left:
-                has_left = True
-                timer.cancel()
-                self._call_s += (self._now() - began - self._call_s) / (16 * WORKING_MAX)
-                self._pass_on()
-
-        timer = asyncio.get_running_loop().call_later(TURN_S, leave)
-        return leave
-
-    async def _wait(self, patience_s: float) -> None:
-        began = self._now()
-        if began - self._crowded_at > CALM_S:
-            self._booked_until = 0.0
-        self._crowded_at = began
-        if len(self._waiting) * self._call_s / WORKING_MAX > patience_s:
+        """Waits for a batch. Returns the function to call when the work is done. Raises BUSY."""
+        self._arrived_at, patience_s = self._now(), timeout_s / 2
+        if len(self._waiting) > min(WAITING_MAX, patience_s / self._call_s) or len(self._slow) >= SLOW_MAX:
+            if timeout_s < URGENT_S:
+                self._urgent_at = self._arrived_at
             raise self._refusal()
         turn = asyncio.get_running_loop().create_future()
         self._waiting.append(turn)
+        if self._timer is None:
+            self._start()
         try:
             async with asyncio.timeout(1.5 * patience_s):
                 await turn
         except (TimeoutError, asyncio.CancelledError) as problem:
-            if not turn.cancelled():
-                self._pass_on()
+            self._leave(turn)
             raise (self._refusal() if isinstance(problem, TimeoutError) else problem) from None
+        return partial(self._leave, turn)
 
-    def _pass_on(self) -> None:
-        while self._waiting:
+    def _start(self) -> None:
+        while self._waiting and len(self._working) < BATCH_MAX:
             if not (turn := self._waiting.popleft()).done():
                 turn.set_result(None)
-                return
-        self._working -= 1
+                self._working.add(turn)
+        self._is_full = len(self._working) == BATCH_MAX
+        if self._is_full:
+            if self._now() - self._full_at > CALM_S:
+                self._booked_until = 0.0
+            self._full_at = self._now()
+        self._timer = asyncio.get_running_loop().call_later(BATCH_S_MAX, self._end) if self._working else None
+
+    def _leave(self, turn: asyncio.Future[None]) -> None:
+        self._slow.discard(turn)
+        if turn in self._working:
+            self._working.remove(turn)
+            if not self._working:
+                self._end()
+
+    def _end(self) -> None:
+        assert self._timer is not None, "a batch has one"
+        self._timer.cancel()
+        self._slow |= self._working
+        self._working.clear()
+        if self._is_full:
+            self._call_s += ((self._now() - self._full_at) / BATCH_MAX - self._call_s) / 16
+        self._collect(self._now())
+
+    def _collect(self, began: float, seen: float = 0.0) -> None:
+        quiet_s, limit_s = QUIET_S, COLLECT_S_MAX if len(self._waiting) < BATCH_MAX else 0
+        if self._urgent_at > began - BATCH_S_MAX:
+            quiet_s, limit_s = 4 * QUIET_S, REFUSE_S_MAX
+        if self._waiting and self._arrived_at != seen and self._now() < began + limit_s:
+            self._timer = asyncio.get_running_loop().call_later(
+                quiet_s, self._collect, began, self._arrived_at
+            )
+        else:
+            self._start()
 
     def _refusal(self) -> HoldfastError:
-        now = self._now()
-        wait_s = max(self._booked_until - now, TURN_S) + self._call_s / WORKING_MAX / OVERBOOKING
+        now, queue_s = self._now(), len(self._waiting) * self._call_s
+        wait_s = max(self._booked_until - now, queue_s, RETURN_S_MIN) + self._call_s
         if wait_s < RETURN_S_MAX:
             self._booked_until = now + wait_s
         else:

@@ -31,6 +31,7 @@ from holdfast_node.rpc.devices.store import SCHEMA_VALID_S, ClusterStore, Shared
 from holdfast_node.rpc.forward import Forwarder
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.unary.calls import MARGIN_S, MARGIN_SHARE, Unary
+from holdfast_node.rpc.unary.peer_frames import PeerFrames
 
 SERVICE: Final = "holdfast.v1.Devices"
 TIMEOUT_S: Final = limits.TIMEOUT_MS_DEFAULT / 1000
@@ -41,9 +42,9 @@ REOPEN_S: Final = 0.2
 class DevicesService:
     """See the module docstring."""
 
-    def __init__(self, served: ServiceContext, core: NodeCore, unary: Unary, forwarder: Forwarder) -> None:
+    def __init__(self, served: ServiceContext, core: NodeCore, forwarder: Forwarder) -> None:
         self._served, self._core = served, core
-        self._shared = Shared(served, unary, {})
+        self._shared = Shared(served, Unary(served, PeerFrames(forwarder, served)), {})
         self._signals = Signals(served, forwarder)
         # Two queues, so that a returning fleet does not hold up its operators.
         self._of_devices, self._of_others = Admission(served.now), Admission(served.now)
@@ -96,9 +97,8 @@ class DevicesService:
                 response: Any = await methods.set_schema(store, request)
             await asyncio.sleep(1.1 * SCHEMA_VALID_S)
             return response
-        leave = await (self._of_devices if is_device or method == "Sync" else self._of_others).enter(
-            timeout_s
-        )
+        queue = self._of_devices if is_device or method == "Sync" else self._of_others
+        leave = await queue.enter(timeout_s)
         try:
             async with self._lock(request, leave) if method in methods.WRITES else nullcontext():
                 response = await methods.UNARY[method](store, request)
@@ -112,7 +112,7 @@ class DevicesService:
         """Saves conflicts between this node's calls for one device. Correctness does not need it."""
         lock = self._locks.setdefault((request.namespace, request.device), asyncio.Lock())
         if lock.locked():
-            leave()  # one device must not take all turns
+            leave()  # one device must not hold up the next batch
         return lock
 
     async def _watch(self, request: pb.DevicesWatchRequest, context: Any) -> None:

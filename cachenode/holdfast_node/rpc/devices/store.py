@@ -44,7 +44,7 @@ class ClusterStore:
 
     def __init__(self, shared: Shared, namespace: str, caller: Caller, timeout_s: float) -> None:
         self._served, self._unary, self._schemas = shared
-        self._namespace, self._caller = namespace, caller.cleared()
+        self._namespace, self._caller = namespace, caller.cleared(namespace)
         self._began, self.timeout_s = self._served.now(), timeout_s
         self.now_ms = self.elapsed_ms = 0
 

@@ -41,14 +41,16 @@ async def read_one(
     Raises:
         HoldfastError: the read was refused; BUSY if no memory became available in time.
     """
-    told: asyncio.Future[Read | HoldfastError] = asyncio.get_running_loop().create_future()
+    told: asyncio.Future[Read | HoldfastError] | None
+    told = asyncio.get_running_loop().create_future()
 
     def tell(outcome: Read | HoldfastError) -> None:
-        if not told.done():
+        if told is not None and not told.done():
             told.set_result(outcome)
 
     shard.read(Level(op.level), op.bound_ms, op.or_linearizable, [op], token, deadline, tell, ready=tell)
     read = _served(await told)
+    told = None  # the read refers to `tell`, so the old future would close a cycle
     answer = _served(read.take(limits.RESPONSE_FREE_BYTES, within=True))
     if answer.results:
         return answer

@@ -190,7 +190,7 @@ class Unary:
                     return await self._remotely(call, address, place.entry)
                 return await self._locally(call, place)
             except HoldfastError as problem:
-                failure = problem
+                failure = problem.with_traceback(None)  # or this frame would wait for the garbage collector
             await self._retry(call, place, address, failure)
 
     # ---- choosing a replica ----------------------------------------------------------------
@@ -224,9 +224,19 @@ class Unary:
 
     def _choose(self, call: _Call, place: _Place) -> str:
         """The address for the next attempt."""
+        if call.is_write and call.last_refusal is None and (leader := self._other_leader(place.shard)):
+            return leader if call.may_forward else LOCAL
         if (place.shard is not None and LOCAL not in call.round.tried) or not call.may_forward:
             return LOCAL
         return next(iter(self._others(call, place)), LOCAL)
+
+    def _other_leader(self, shard: Shard | None) -> str:
+        """The address that the local replica would name in its refusal, if that node seems alive."""
+        served = self._served
+        if shard is None or shard.moved or served.closing or shard.leader in (None, served.node):
+            return ""
+        address = served.address_of(node := shard.leader or 0)
+        return address if served.is_connected(node) and not self._peers.is_unresponsive(address) else ""
 
     def _others(self, call: _Call, place: _Place) -> list[str]:
         """Addresses of remote replicas not yet tried in this round, the likely leader first.

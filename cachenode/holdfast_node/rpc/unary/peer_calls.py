@@ -4,13 +4,14 @@ A stream belongs to a session, so the shard can recognise a write that is sent t
 of the node supports this. A node that does not answer is pinged, and given up after the same time as in the
 SDK (holdfast/_session/streams/liveness.py).
 
-A stream carries one operation at a time and is then reused for its session; peer_turns.py limits how many
+A stream carries one frame at a time and is then reused for its session; peer_turns.py limits how many
 there are. Choosing nodes and retrying is the job of calls.py.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -40,8 +41,10 @@ SEND_S = 2.0
 _EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 _PING = pb.StreamRequest(ping=True).SerializeToString()
 
+Take = Callable[[pb.Answers, pb.Result], None]
 
-class _StreamLost(Exception):
+
+class StreamLost(Exception):
     """The stream has ended or the node does not answer; the message is the cause."""
 
 
@@ -57,24 +60,27 @@ class PeerStream:
         self._writing: asyncio.Future[Any] | None = None
 
     async def open(self, session: bytes, reads: int) -> None:
-        """Sends the hello and waits for the welcome. Raises _StreamLost."""
+        """Sends the hello and waits for the welcome. Raises StreamLost, and is then closed."""
         self._write(pb.StreamRequest(hello=pb.Hello(session=session, client="a node")).SerializeToString())
-        for _ in range(reads):
-            response = await self._read()
-            if response is not None:
-                self.welcome = response.welcome
-                self._liveness.can_ping = response.welcome.answers_pings
-                return
-        raise _StreamLost("no welcome in time")
+        with contextlib.ExitStack() as unless_welcomed:
+            unless_welcomed.callback(self.close)
+            for _ in range(reads):
+                response = await self._read()
+                if response is not None:
+                    self.welcome = response.welcome
+                    self._liveness.can_ping = response.welcome.answers_pings
+                    unless_welcomed.pop_all()
+                    return
+        raise StreamLost("no welcome in time")
 
-    async def ask(self, request: pb.StreamRequest) -> tuple[pb.Answers, pb.Result]:
-        """Sends one operation and waits for its answer. Raises _StreamLost."""
-        sequence = request.operations[0].sequence
+    async def ask(self, request: pb.StreamRequest, take: Take) -> None:
+        """Sends a frame and passes on each result as it arrives. Raises StreamLost."""
+        left = {operation.sequence for operation in request.operations}
         began = self._now()
         self._liveness.expect_answer(began)
         self._liveness.start_checks(began)
         self._write(request.SerializeToString())
-        while True:
+        while left:
             response = await self._read()
             now = self._now()
             if response is None:
@@ -83,17 +89,18 @@ class PeerStream:
             self._liveness.record_message(now, is_answer=not response.pong)
             for answers in response.answers:
                 for result in answers.results:
-                    if result.sequence in {sequence, 0}:
-                        return answers, result
+                    if result.sequence in left or not result.sequence:
+                        left -= {result.sequence} if result.sequence else left
+                        take(answers, result)
 
     def _check(self, now: float, began: float) -> None:
-        """Pings the node when it does not answer. Raises _StreamLost when it does not answer that either."""
+        """Pings the node when it does not answer. Raises StreamLost when it does not answer that either."""
         assert self._writing is not None, "an operation was sent"
         if not self._writing.done() and now - began < SEND_S:
             self._liveness.expect_answer(now)
         action = self._liveness.check(now)
         if action.failure:
-            raise _StreamLost(action.failure)
+            raise StreamLost(action.failure)
         if action.ping and self._writing.done():
             self._write(_PING)
 
@@ -102,7 +109,7 @@ class PeerStream:
         self._writing.add_done_callback(_retrieve)  # if it fails, reading fails too
 
     async def _read(self) -> pb.StreamResponse | None:
-        """The next response; None if none arrives within CHECK_INTERVAL_S. Raises _StreamLost."""
+        """The next response; None if none arrives within CHECK_INTERVAL_S. Raises StreamLost."""
         if self._reading is None:
             self._reading = asyncio.ensure_future(self._rpc.read())
             self._reading.add_done_callback(_retrieve)
@@ -111,14 +118,14 @@ class PeerStream:
             return None
         reading, self._reading = self._reading, None
         if reading.cancelled():
-            raise _StreamLost("cancelled")
+            raise StreamLost("cancelled")
         problem = reading.exception()
         if isinstance(problem, grpc.aio.AioRpcError):
-            raise _StreamLost(f"{problem.code().name}: {problem.details()}")
+            raise StreamLost(f"{problem.code().name}: {problem.details()}")
         if problem is not None:
             raise problem
         if reading.result() is _EOF:
-            raise _StreamLost("closed by the node")
+            raise StreamLost("closed by the node")
         return pb.StreamResponse.FromString(reading.result())
 
     def rest(self, lost: Callable[[], None]) -> None:
@@ -149,7 +156,7 @@ def _drop(
     if stream is not None:
         stream.close()
     if turns is not None:
-        silent = isinstance(why, _StreamLost) and not sent
+        silent = isinstance(why, StreamLost) and not sent
         turns.lost(opening=not sent, why=why if silent else None)
 
 
@@ -186,6 +193,30 @@ class PeerCalls:
             HoldfastError: the node's own error with all its fields. STOPPED or DEADLINE if it did not answer;
                 then the outcome of a write that was sent is unknown.
         """
+        found: list[tuple[pb.Answers, pb.Result]] = []
+        await self._exchange(
+            address, session, request, lambda *both: found.append(both), deadline=deadline, is_write=is_write
+        )
+        answers, result = found[0]
+        if result.HasField("error"):
+            raise wire.failure(result.error, result.revision)
+        return answers, result
+
+    async def _exchange(
+        self,
+        address: str,
+        session: bytes,
+        request: pb.StreamRequest,
+        take: Take,
+        *,
+        deadline: float,
+        is_write: bool,
+    ) -> None:
+        def learn_and_take(answers: pb.Answers, result: pb.Result) -> None:
+            if answers.stamp_ms and answers.token.group:
+                self.clocks.learn(answers.token.group, answers.stamp_ms, 1000 * self._now())
+            take(answers, result)
+
         sent = False
         stream: PeerStream | None = None
         turns: Turns[PeerStream] | None = None
@@ -193,15 +224,13 @@ class PeerCalls:
             async with asyncio.timeout(max(0.0, deadline - self._now())):
                 turns, stream = await self._turn(address, session)
                 if stream is None:
-                    start = self._forwarder.channel(address).stream_stream(STREAM)
-                    stream = PeerStream(start(metadata=self._forwarder.metadata()), self._now)
-                    await stream.open(session, self._welcome_reads(address))
+                    stream = await self._open(address, session)
                     for stamp in stream.welcome.stamps:
                         self.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * self._now())
                     turns.opened()
                 sent = True
-                answers, result = await stream.ask(request)
-        except (_StreamLost, TimeoutError) as lost:
+                await stream.ask(request, learn_and_take)
+        except (StreamLost, TimeoutError) as lost:
             _drop(turns, stream, sent, lost)
             raise self._unanswered(address, lost, in_doubt=sent and is_write) from None
         except BaseException:  # cancelled by the caller: the answer would be read by the next call
@@ -210,11 +239,12 @@ class PeerCalls:
         self._failures.pop(address, None)
         if not turns.give_back(stream):
             self._keep(stream, address, session)
-        if answers.stamp_ms and answers.token.group:
-            self.clocks.learn(answers.token.group, answers.stamp_ms, 1000 * self._now())
-        if result.HasField("error"):
-            raise wire.failure(result.error, result.revision)
-        return answers, result
+
+    async def _open(self, address: str, session: bytes) -> PeerStream:
+        start = self._forwarder.channel(address).stream_stream(STREAM)
+        stream = PeerStream(start(metadata=self._forwarder.metadata()), self._now)
+        await stream.open(session, self._welcome_reads(address))
+        return stream
 
     def _welcome_reads(self, address: str) -> int:
         known = self._failures.get(address)
