@@ -1,11 +1,11 @@
 /* A device in C, on plain HTTP/2: no gRPC or protobuf library.
  *
- *   cc device.c -o device -lcurl -lcjson -lcjson_utils -lm
+ *   cc device.c -o device -lcurl -lcjson -lm
  *   ./device http://127.0.0.1:7400 NAME SECONDS
  *
  * For https://, set HOLDFAST_TLS_CA, _CERT and _KEY. cJSON keeps numbers as doubles, and strings up to a NUL.
  */
-#include <cjson/cJSON_Utils.h>
+#include <cjson/cJSON.h>
 #include <curl/curl.h>
 #include <math.h>
 #include <stdio.h>
@@ -85,6 +85,19 @@ static int call(const char *url) {
     return !code && !status;
 }
 
+/* Applies a JSON merge patch to an object. */
+static void merge(cJSON *target, const cJSON *patch) {
+    for (const cJSON *field = patch->child; field; field = field->next) {
+        cJSON *old = cJSON_GetObjectItemCaseSensitive(target, field->string);
+        if (!cJSON_IsObject(field) || !cJSON_IsObject(old))
+            cJSON_DeleteItemFromObjectCaseSensitive(target, field->string), old = NULL;
+        if (cJSON_IsObject(field))
+            merge(old ? old : cJSON_AddObjectToObject(target, field->string), field);
+        else if (!cJSON_IsNull(field))
+            cJSON_AddItemToObject(target, field->string, cJSON_Duplicate(field, 1));
+    }
+}
+
 /* Reports the settings and takes what was missed. 1: they have changed, 0: they have not, -1: an error. */
 static int sync_once(const char *url, const char *name) {
     char *report = cJSON_PrintUnformatted(settings), next[sizeof point] = "";
@@ -109,7 +122,7 @@ static int sync_once(const char *url, const char *name) {
         cJSON *patch = cJSON_ParseWithLength((char *)response + patch_at, patch_size);
         if (!patch) return -1;
         if (full) cJSON_Delete(settings), settings = cJSON_CreateObject();
-        settings = cJSONUtils_MergePatchCaseSensitive(settings, patch);
+        merge(settings, patch);
         cJSON_Delete(patch);
     }
     strcpy(point, next);

@@ -139,11 +139,7 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
                 and requests.refuses_repeats(request)
             ):
                 trailers += NO_REPEAT
-            # `context.abort` would leave the whole call to the garbage collector.
-            context.set_code(code)
-            context.set_details(errors.message_of(failure))
-            context.set_trailing_metadata(trailers)
-            return None
+            return await context.abort(code, errors.message_of(failure), trailers)
 
         return guarded
 

@@ -66,7 +66,7 @@ def register(root: click.Group) -> None:
         verb(group, name, _EXAMPLES[name])(function)
 
 
-def _common(function: Any) -> Any:
+def _in_namespace(function: Any) -> Any:
     return cluster_options(namespace_option(click.pass_obj(function)))
 
 
@@ -126,7 +126,7 @@ def _done(options: Options, device: str, revision: int, patch: object) -> None:
 
 
 @click.argument("device")
-@_common
+@_in_namespace
 def show(options: Options, device: str, namespace: str) -> None:
     """Shows a device's settings beside what it has reported.
 
@@ -151,7 +151,7 @@ def show(options: Options, device: str, namespace: str) -> None:
 @_patch_options
 @click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
 @_if_revision
-@_common
+@_in_namespace
 def set_fields(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
     labels: tuple[tuple[str, str], ...], if_revision: int | None, namespace: str,
@@ -173,7 +173,7 @@ def set_fields(
 @click.argument("paths", metavar="[PATH]...", nargs=-1)
 @click.option("--label", "labels", metavar="NAME", multiple=True, help="Delete a label. May be repeated.")
 @_if_revision
-@_common
+@_in_namespace
 def unset(
     options: Options,
     device: str,
@@ -217,7 +217,7 @@ def _deleting(values: patches.Json, paths: set[Any]) -> patches.Json:
 
 @_patch_options
 @click.option("--since", metavar="POINT", help="The point of the sync before. Default: get all settings.")
-@_common
+@_in_namespace
 def sync(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
     since: str | None, namespace: str,
@@ -245,7 +245,7 @@ def sync(
     "--limit", type=click.IntRange(min=1), help="At most so many. Default: 100 in a table, else all."
 )
 @click.option("--count", is_flag=True, help="Print only their number.")
-@_common
+@_in_namespace
 def list_devices(
     options: Options, prefix: str, labels: tuple[tuple[str, str], ...], differs: bool,
     silent_for: float | None, limit: int | None, count: bool, namespace: str,
@@ -288,7 +288,7 @@ def list_devices(
 @click.argument("device")
 @click.option("--section", type=click.Choice(_SECTIONS), help="Only this one.")
 @click.option("--limit", type=click.IntRange(min=1), default=50, help="Number of rows. Default: 50.")
-@_common
+@_in_namespace
 def history(options: Options, device: str, section: str | None, limit: int, namespace: str) -> None:
     """Shows who changed which field, when, and from what to what.
 
@@ -315,7 +315,7 @@ def history(options: Options, device: str, section: str | None, limit: int, name
 
 @click.argument("device")
 @_if_revision
-@_common
+@_in_namespace
 def delete(options: Options, device: str, if_revision: int | None, namespace: str) -> None:
     """Deletes a device's document.
 
@@ -334,7 +334,7 @@ def delete(options: Options, device: str, if_revision: int | None, namespace: st
 
 @click.option("--file", type=_FILE, help="Set the schema in this file; -: stdin.")
 @click.option("--remove", is_flag=True, help="Accept all settings again.")
-@_common
+@_in_namespace
 def schema(options: Options, file: Path | None, remove: bool, namespace: str) -> None:
     """Prints or sets the JSON Schema for desired settings.
 

@@ -1,0 +1,251 @@
+"""Device documents on real nodes: through stubs, the SDK, the command line and the example programs."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import grpc
+import holdfast
+import pytest
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.devices_pb2_grpc import DevicesStub
+
+from tests.certificates import variables
+from tests.integration import example_programs as programs
+from tests.integration.chaos_runs import proofs_of_valid_run
+from tests.integration.process_cluster import ProcessCluster, eventually
+from tests.integration.secured_cluster import command, secured
+from tests.planted import device_bugs
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Four nodes, so that each shard has one without a replica."""
+    with closing(ProcessCluster(tmp_path_factory.mktemp("devices"), nodes=4)) as started:
+        started.device_ports = started.add_device_ports()
+        started.start(init=True)
+        command(started, "namespace create fleet --hashed --noevict --shards 2")
+        command(started, "plan pause merge balance split-by-load")
+        yield started
+
+
+@pytest.fixture
+def devices(cluster):
+    with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=60) as client:
+        yield client.devices
+
+
+@pytest.fixture
+def stubs(cluster):
+    with ExitStack() as stack:
+        yield [DevicesStub(stack.enter_context(grpc.insecure_channel(at))) for at in cluster.device_ports]
+
+
+def call(stub, method, device, **fields):
+    request = getattr(pb, f"Devices{method}Request")(namespace="fleet", device=device, **fields)
+    return getattr(stub, method)(request, timeout=100, wait_for_ready=True)
+
+
+def shell(cluster, line):
+    given = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "HOLDFAST_ENDPOINTS": cluster.endpoints,
+    }
+    return programs.run("sh", "-ec", line, cwd=cluster.home, environment=given | {"no_proxy": "*"})
+
+
+def test_all_nodes_update_and_watch_one_device_through_a_split(cluster, stubs):
+    """No update is lost, and each watch gets each field once."""
+    point = call(stubs[0], "Sync", "shared").point
+    watches = [call(stub, "Watch", "shared", since=point) for stub in stubs]
+    assert [next(watch).patch for watch in watches] == [""] * 4
+    for numbers in (range(40), range(40, 80)):
+        with ThreadPoolExecutor(8) as pool:
+            list(
+                pool.map(lambda n: call(stubs[n % 4], "Update", "shared", desired=f'{{"f{n}":{n}}}'), numbers)
+            )
+        for watch in watches:
+            seen = []
+            while len(seen) < 40:
+                seen += json.loads(next(watch).patch).values()
+            assert sorted(seen) == list(numbers)
+        if not numbers.start:
+            shard = command(cluster, "shard locate shared -n fleet")
+            command(
+                cluster, f"shard split {shard['group']} --at-hash {'c0' if shard['start'] else 40} --wait"
+            )
+
+
+def test_a_repeat_does_not_undo_a_later_update(stubs, devices):
+    """At another node it gets the first answer. When its receipt is gone, the outcome is unknown."""
+    request = {"desired": '{"a":0}', "request_id": "x", "if_revision": 0}
+    first = call(stubs[0], "Update", "twice", **request)
+    devices.update("twice", {"a": 1})
+    assert call(stubs[1], "Update", "twice", **request) == first
+    for number in range(2, 70):
+        devices.update("twice", {"a": number})
+    with pytest.raises(grpc.RpcError, match="TOO_LATE"):
+        call(stubs[2], "Update", "twice", **request, waited_ms=58_000)
+    answer = call(stubs[3], "Sync", "twice", request_id="mine")
+    assert (answer.patch, answer.request_id) == ('{"a":69}', "mine")
+
+
+@pytest.mark.parametrize(
+    "text", ["[]", "null", "{", '{"a":1,"a":2}', '{"a":1e999}', "[" * 9999, " " * 70_000], ids=len
+)
+def test_bad_text_is_refused(stubs, devices, text):
+    """The SDK would not send it."""
+    with pytest.raises(grpc.RpcError, match="INVALID: reported"):
+        call(stubs[0], "Sync", "bad", reported=text)
+    assert devices.get("bad") is None
+
+
+def test_the_guides_work(cluster, stubs):
+    """Their commands and their program. The schema then holds on every node."""
+    text = "".join(
+        (programs.ROOT / f"docs/guide/{name}.md").read_text() for name in ("devices", "small-devices")
+    )
+    (cluster.home / "guide.py").write_text(re.findall("```python\n(.*?)```", text, re.DOTALL)[0])
+    lines = ["python guide.py", *re.findall(r"^\$ (.*)", text, re.MULTILINE)[1:]]
+    assert "grpc-status: 0" in shell(cluster, "\n".join(lines).replace("127.0.0.1:7400", cluster.address(2)))
+    assert b'{"brightness":80,"net":{"mtu":1400}}' in (cluster.home / "response").read_bytes()
+    for stub in stubs:
+        with pytest.raises(grpc.RpcError, match="desired/brightness: 120"):
+            call(stub, "Update", "lamp-17", desired='{"brightness":120}')
+
+
+def test_the_command_line_keeps_text_as_text(cluster, devices):
+    """In names, values and labels. It guesses no number, and unset creates nothing."""
+    odd = "<b>[red]\x1b[2J\x9b\u202e灯"
+    command(cluster, f"device set '{odd}' '{odd}={odd}' id=007 n=5 gone=1 --label '{odd}={odd}' -n fleet")
+    command(cluster, f"device set '{odd}' version=1.10 -n fleet", 2)
+    command(cluster, f"device unset '{odd}' gone n/below -n fleet")
+    assert devices.get(odd).desired == {odd: odd, "id": "007", "n": 5}
+    assert command(cluster, f"device history '{odd}' -n fleet")[0]["previous"] == 1
+    verbs = ("show", "history", "list --prefix", "sync", "delete")
+    shown = shell(cluster, "\n".join(f"holdfast device {verb} '{odd}' -n fleet 2>&1" for verb in verbs))
+    assert "灯" in shown
+    assert shown.replace("\n", "").isprintable()
+    assert "evicts" in command(cluster, "device set d a=1", 3)["error"]
+
+
+def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, devices, tmp_path):
+    """Although the restored document has moved on since."""
+    devices.update("restored", {"a": 1})
+    backup = command(cluster, f"backup create {tmp_path} -n fleet")["backup"]
+    devices.update("restored", {"lost": 1})
+    ahead = devices.sync("restored")
+    command(cluster, f"backup restore {backup} -n fleet --as again")
+    command(cluster, "device set restored b=2 -n again")
+    found = command(cluster, f"device sync restored --since {ahead.point} -n again")
+    assert (found["full"], found["patch"]) == (True, {"a": 1, "b": 2})
+
+
+def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
+    """Every device ends with the settings of its document."""
+    with ThreadPoolExecutor() as pool:
+        line = "holdfast simulate-devices --devices 300 --offline 30% --changes 50 --duration 5s -o json"
+        fleet = pool.submit(shell, cluster, line)
+        eventually(lambda: fleet.done() or any(devices.list("sim-", differs=True)), "changes", 100)
+        cluster.nodes[1].kill()
+        cluster.nodes[1].start()
+    cluster.wait_ready()
+    assert json.loads(fleet.result())["wrong"] == 0
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory):
+    with secured(tmp_path_factory.mktemp("guarded")) as started:
+        for line in (
+            "namespace create fleet --noevict", "role create lamp", "role grant lamp device -n fleet",
+            "user create lamp-* --role lamp",
+        ):  # fmt: skip
+            started.run(line)
+        started.settle()
+        yield started
+
+
+def test_a_certificate_reaches_its_own_document_only(guarded):
+    """On every node. A forwarded report keeps its author."""
+    guarded.run("auth namespace fleet --authors")
+    guarded.run("device set lamp-1 a=1 --label secret=x -n fleet")
+    guarded.settle()
+    own = guarded.certificates.client("lamp-1")
+    for number, node in guarded.nodes.items():
+        with node.channel(own) as channel:
+            stub = DevicesStub(channel)
+            assert call(stub, "Sync", "lamp-1", reported=f'{{"n":{number}}}').patch == '{"a":1}'
+            assert "secret" not in str(call(stub, "Get", "lamp-1"))
+            for method, name, fields in (
+                ("Sync", "lamp-10", {}), ("Update", "lamp-2", {"reported": "{}"}), ("Get", "lamp-2", {}),
+                ("Watch", "lamp-2", {}), ("Watch", "lamp-1", {"section": "labels"}), ("Delete", "lamp-1", {}),
+                ("Update", "lamp-1", {"desired": "{}"}), ("Update", "lamp-1", {"labels": "{}"}),
+            ):  # fmt: skip
+                with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):
+                    next(call(stub, method, name, **fields))
+    authors = [row["author"] for row in guarded.run("device history lamp-1 --section reported -n fleet")]
+    assert authors == ["lamp-1"] * 3
+
+
+def test_a_token_reaches_no_key_and_its_watch_ends_with_it(guarded):
+    """Nor the list or the schema."""
+    with guarded.connect(guarded.user("solo", "device -n fleet"), namespace="fleet") as client:
+        for act in (
+            lambda: client.get("solo"), lambda: client.put("solo", "x"), client.devices.get_schema,
+            lambda: list(client.devices.list("solo")), lambda: client.devices.set_schema({}),
+        ):  # fmt: skip
+            with pytest.raises(holdfast.PermissionDeniedError):
+                act()
+        with client.devices.watch("solo") as watch:
+            assert watch.next(30).missing
+            guarded.run("user delete solo")
+            with pytest.raises(holdfast.UnauthenticatedError):
+                watch.next(30)
+
+
+def program(language, home, address):
+    if language == "go":
+        programs.compile_go(home, programs.EXAMPLES / "go/device")
+        return [home / "bin/device", address, "lamp-go"]
+    if language == "c":
+        programs.need("libcurl4-openssl-dev libcjson-dev", Path("/usr/include/cjson").exists())
+        flags = ("-Wall", "-Werror", "-lcurl", "-lcjson", "-lm")
+        programs.run("cc", programs.EXAMPLES / "device/device.c", *flags, cwd=home)
+        return [home / "a.out", f"https://{address}", "lamp-c", "0.2"]
+    return [sys.executable, programs.EXAMPLES / "device/device.py", address, "lamp-python"]
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("language", ["c", "go", "python"])
+def test_an_example_device_takes_and_reports_its_settings(guarded, tmp_path, language):
+    """With its certificate; deletions too."""
+    try:
+        words, name = program(language, tmp_path, guarded.address(2)), f"lamp-{language}"
+    except programs.Missing as missing:
+        pytest.skip(str(missing))
+    given = os.environ | variables(guarded.certificates.client(name)._asdict())
+    with ExitStack() as stack, guarded.connect(guarded.token, namespace="fleet") as client:
+        stack.callback(stack.enter_context(subprocess.Popen(words, env=given)).kill)
+        for patch in ({"a": "é" * 200, "n": {"x": 1, "y": [2]}}, {"a": {"b": 1}, "n": {"x": None}}):
+            client.devices.update(name, patch)
+            eventually(lambda: (found := client.devices.get(name)).reported == found.desired, "the report")
+
+
+@pytest.mark.timeout(300)
+def test_no_device_misses_a_change_under_faults(tmp_path):
+    """With concurrent updates, on four nodes."""
+    assert proofs_of_valid_run(
+        tmp_path / "run", "--workload fleet --nodes 4 --nemesis isolate-leader,reshape,kill-leader"
+    )
+
+
+def test_the_checker_finds_forgotten_deletions(tmp_path):
+    """`python -m tests.planted.device_bugs` tries all planted bugs."""
+    assert "wrong document" in device_bugs.broken_rules("no-deletions", tmp_path / "run")

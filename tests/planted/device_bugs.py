@@ -1,0 +1,64 @@
+"""Bugs in device documents, which real nodes show: `python -m tests.planted.device_bugs [NAME...]`."""
+
+from __future__ import annotations
+
+import asyncio
+import runpy
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.planted.planting import Bug, Edit, plant
+
+SECTION, METHODS = "holdfast._documents.section", "holdfast._documents.methods"
+EDITS = {
+    "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
+    "one-too-many": Edit(SECTION, "[path].revision > revision", "[path].revision >= revision"),
+    "last-change-only": Edit(SECTION, "[path].revision > revision", "[path] == self._last"),
+    "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
+    "blind-write": Edit(METHODS, "compare_and_set=swap", "put={'value': swap.value}"),
+    "stale-read": Edit(
+        METHODS, "device.encode(), get=cache.Get()", "device.encode(), get={'level': 'LEVEL_ANY'}"
+    ),
+    "deaf-after-split": Edit(
+        "holdfast_node.rpc.devices.signals", "self.is_over = True\n        self.set()", "pass"
+    ),
+}
+FAULTS = {
+    "blind-write": ("transfer-leader", "isolate-leader", "kill-leader"),
+    "stale-read": ("transfer-leader", "isolate-leader", "pause-follower"),
+    "deaf-after-split": ("reshape",),
+}
+
+
+def broken_rules(name: str, folder: Path) -> set[str]:
+    """What the checker of fleets finds in a run with the bug."""
+    from holdfast_chaos.runner import RunOptions, check_run, run  # a node must plant before it imports
+
+    options = RunOptions(
+        "fleet", FAULTS.get(name, ()), seconds=70 if name in FAULTS else 8, rate=30, rate_min=1, clients=3,
+        interval=2, program=("-m", "tests.planted.device_bugs", "--node", name),
+    )  # fmt: skip
+    results = check_run(asyncio.run(run(options, folder))).results
+    return {found.rule for each in results if each.checker == "fleet" for found in each.findings} - {
+        "too little"
+    }
+
+
+def main() -> bool:
+    """Returns whether a bug was missed."""
+    missed = False
+    for name in sys.argv[1:] or EDITS:
+        with tempfile.TemporaryDirectory() as folder:
+            rules = broken_rules(name, Path(folder, "run"))
+        print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201
+        missed |= not rules
+    return missed
+
+
+if __name__ == "__main__":
+    if sys.argv[1:2] != ["--node"]:
+        sys.exit(main())
+    plant(Bug(sys.argv[2], "", "", "", (EDITS[sys.argv[2]],)))
+    del sys.argv[1:3]
+    runpy.run_module("holdfast_node", run_name="__main__")

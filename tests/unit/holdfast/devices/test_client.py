@@ -1,0 +1,159 @@
+"""`client.devices` on the fake, which runs the code of the nodes."""
+
+from functools import reduce
+
+import holdfast
+import pytest
+from holdfast.testing import FakeBlockingClient
+
+
+@pytest.fixture
+def client():
+    with FakeBlockingClient(now_ms=1000) as fake:
+        yield fake
+
+
+def nested(levels):
+    return reduce(lambda inner, _: {"a": inner}, range(levels), 1)
+
+
+def test_each_field_has_its_revision_and_time(client):
+    """Setting the same value again changes neither."""
+    first = client.devices.update("d", {"a": 1, "n": {"x/y": 2}})
+    client.advance(50)
+    second = client.devices.update("d", {"a": 1, "b": 2})
+    assert client.devices.update("d", {"b": 2}) == second
+    assert client.devices.get("d").desired.stamps == {
+        "/a": (first, 1000),
+        "/n/x~1y": (first, 1000),
+        "/b": (second, 1050),
+    }
+
+
+def test_the_delta_compares_as_json_does(client):
+    """21 is 21.0, but 1 is not true."""
+    client.devices.update(
+        "d", {"t": 21.0, "on": [True], "n": {"a": 1, "b": 2}}, reported={"t": 21, "on": [1], "n": {"a": 1}}
+    )
+    assert client.devices.get("d").delta == {"on": [True], "n": {"b": 2}}
+
+
+@pytest.mark.parametrize(
+    ("patch", "field"),
+    [
+        ([1], "reported"),
+        ('{"a": 1}', "reported"),
+        (nested(33), "reported" + "/a" * 32),
+        ({"a": "x" * 65_536}, "reported"),
+        (dict.fromkeys(map(str, range(1001))), "reported"),
+        (dict.fromkeys(map(str, range(1000)), 1), "reported"),
+        ({"a": [{"b": float("nan")}]}, "reported/a/0/b"),
+        ({"a\x1b": b"x"}, "reported/a\\x1b"),
+        ({1: 1}, "reported/1"),
+        ({"a": "\ud800"}, "reported/a"),
+        ({"a": 10**5000}, "reported/a"),
+    ],
+)
+def test_a_bad_patch_names_its_path_and_changes_no_section(client, patch, field):
+    """The document already has one field, at the deepest level."""
+    client.devices.update("d", reported=nested(32))
+    before = client.devices.get("d")
+    with pytest.raises(holdfast.InvalidError) as refused:
+        client.devices.update("d", {"good": 1}, reported=patch)
+    assert (refused.value.field, client.devices.get("d")) == (field, before)
+
+
+def test_a_revision_passes_by_its_own_section_only(client):
+    """A report does not disturb an operator."""
+    first = client.devices.update("d", {"a": 1}, if_revision=0)
+    client.devices.sync("d", reported={"a": 1})
+    second = client.devices.update("d", {"a": 2}, if_revision=first)
+    with pytest.raises(holdfast.ConditionFailedError) as refused:
+        client.devices.delete("d", if_revision=first)
+    assert refused.value.revision == second
+
+
+def test_a_long_absence_gets_a_patch_until_the_limit(client):
+    """And the device's return frees the memory."""
+    devices = client.devices
+    point = devices.sync("d").point
+    for number in range(1000):
+        devices.update("d", {"a": number})
+    assert not devices.sync("d", point).full
+    devices.update("d", {"a": None, "b": 1})
+    found = devices.sync("d", point)
+    assert (found.full, found.applied_to({"a": 1})) == (True, {"b": 1})
+    client.advance(61_000)
+    devices.sync("d", found.point)
+    assert len(client.get("d").value) < 100
+
+
+def test_forgotten_deletions_give_the_whole_section(client):
+    """So does the point of another device."""
+    client.devices.update("d", {f"{n:030}": 1 for n in range(900)})
+    point = client.devices.sync("d").point
+    client.devices.update("d", {"a": 1}, replace=True)
+    assert client.devices.sync("d", point).full
+    assert client.devices.sync("e", client.devices.sync("f").point).full
+
+
+def test_list_filters_over_many_pages(client):
+    """It skips keys that are no documents, and no call overwrites one."""
+    client.put("d-plain", "x")
+    for n in range(2100):
+        client.devices.update(
+            f"d{n}", {"a": 1}, labels={"odd": str(n % 2)}, reported={"a": 1} if n > 5 else None
+        )
+    assert len(list(client.devices.list("d"))) == 2100
+    assert [each.name for each in client.devices.list(labels={"odd": "1"}, differs=True)] == [
+        "d1",
+        "d3",
+        "d5",
+    ]
+    client.advance(40_000)
+    client.devices.sync("d200")
+    assert len(list(client.devices.list("d200", silent_for=35))) == 10
+    with pytest.raises(holdfast.RefusedError, match="WRONG_TYPE"):
+        client.devices.sync("d-plain")
+
+
+def test_a_watch_outlasts_a_timeout_and_a_deletion(client):
+    """Reports do not show in it."""
+    with client.devices.watch("d", client.devices.sync("d").point) as watch:
+        client.devices.sync("d", reported={"r": 1})
+        with pytest.raises(TimeoutError):
+            watch.next(0.01)
+        client.fail_next("devices.update", holdfast.Outcome.UNKNOWN, happened=True)
+        with pytest.raises(holdfast.UnknownOutcomeError):
+            client.devices.update("d", {"a": 1})
+        assert watch.next().patch == {"a": 1}
+        client.devices.delete("d")
+        assert watch.next().missing
+    assert watch.next() is None
+
+
+@pytest.mark.parametrize(
+    ("patch", "field"), [({"n": {"x": 4}}, "n/x"), ({"typo": 1}, "typo"), ({"n": None}, "n")]
+)
+def test_a_schema_refuses_a_setting_with_its_path(client, patch, field):
+    """Reports are facts, and are stored."""
+    inner = {"properties": {"x": {"maximum": 3}}}
+    rules = {"properties": {"n": {"$ref": "#/$defs/n"}}, "required": ["n"], "additionalProperties": False}
+    client.devices.set_schema({**rules, "$defs": {"n": inner}})
+    client.devices.update("d", {"n": {"x": 3}}, reported=patch)
+    with pytest.raises(holdfast.InvalidError) as refused:
+        client.devices.update("d", patch)
+    assert refused.value.field == f"desired/{field}"
+
+
+DOUBLING = {"$defs": {"30": {}} | {str(n): {"allOf": [{"$ref": f"#/$defs/{n + 1}"}] * 2} for n in range(30)}}
+
+
+@pytest.mark.parametrize(
+    "rules", [{"type": "int"}, {"$ref": "#"}, {"$ref": "other.json"}, {"pattern": r"(a)\1"}, DOUBLING]
+)
+def test_a_schema_that_is_wrong_or_slow_is_refused(client, rules):
+    """It would run on the event loop of every node."""
+    with pytest.raises(holdfast.InvalidError, match="schema"):
+        client.devices.set_schema(rules)
+    assert client.devices.get_schema() is None

@@ -1,0 +1,29 @@
+"""The queue of calls for devices."""
+
+import asyncio
+
+from holdfast_node.rpc.devices.admission import BATCH_MAX, Admission
+
+
+def test_a_crowd_is_served_in_batches_or_told_when_to_return():
+    """Each refused caller gets a later time, and cancelled ones hold up nobody."""
+    queue, working, sizes = Admission(lambda: 0.0), set(), []
+
+    async def call(number):
+        leave = await queue.enter(120)
+        working.add(number)
+        await asyncio.sleep(0)
+        sizes.append(len(working))
+        working.remove(number)
+        leave()
+
+    async def crowd():
+        tasks = [asyncio.create_task(call(number)) for number in range(1000)]
+        await asyncio.sleep(0)
+        for task in tasks[1:100]:
+            task.cancel()
+        return await asyncio.gather(*tasks[100:], return_exceptions=True)
+
+    times = [refusal.retry_after_ms for refusal in asyncio.run(crowd()) if refusal]
+    assert (max(sizes), len(sizes) + len(times)) == (BATCH_MAX, 901)
+    assert times == sorted(set(times)) != []
