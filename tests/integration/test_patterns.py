@@ -169,3 +169,13 @@ def test_no_invalidation_is_lost_under_faults(tmp_path):
     assert proofs_of_valid_run(
         tmp_path / "run", "--workload cache --nemesis isolate-leader,reshape,kill-leader"
     )
+
+
+def test_bounded_reads_see_the_own_invalidation(client):
+    """Also without a near cache, when a follower answers."""
+    table = {}
+    rows = BlockingCached(client, prefix="own/", load=table.get, ttl=600, bound_ms=5000)
+    for number in range(100):
+        with rows.writing(1):
+            table[1] = number
+        assert rows.get(1) == number

@@ -13,6 +13,7 @@ from holdfast.client import Client
 from holdfast.errors import HoldfastError
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed
 from holdfast.patterns._cached import Cached, Fetched, K, Options, V
+from holdfast.patterns._errors import noted_on
 from holdfast.patterns._leases import Lease, Lock, Semaphore
 from holdfast.patterns._rate_limit import Decision, RateLimit
 from holdfast.types import Level
@@ -54,7 +55,7 @@ class BlockingCached(Generic[K, V]):
 
     def _fetch(self, key: bytes, call: Callable[[], Any]) -> Fetched[V]:
         """A plain hit does not need the event loop."""
-        cached, bound_ms = self._cached, self._cached._bound_ms
+        cached, bound_ms = self._cached, self._cached._bound_of(key)
         if not cached._loads.down_until:
             try:
                 level = Level.BOUNDED if bound_ms else Level.LINEARIZABLE
@@ -85,8 +86,11 @@ class BlockingCached(Generic[K, V]):
             full_key(self._cached._prefix, key)
         try:
             yield
-        finally:
-            self.invalidate(*keys)
+        except BaseException as problem:
+            with noted_on(problem):
+                self.invalidate(*keys)
+            raise
+        self.invalidate(*keys)
 
     def invalidate(self, *keys: K) -> None:
         """See `Cached.invalidate`."""

@@ -28,7 +28,7 @@ from holdfast.patterns._arguments import (
     listed,
     name_of,
 )
-from holdfast.patterns._errors import CircuitOpenError, InvalidationError, LoadError, StoreError
+from holdfast.patterns._errors import CircuitOpenError, InvalidationError, LoadError, StoreError, noted_on
 from holdfast.patterns._loads import CLAIM_MS, Filled, Loads, is_outage
 from holdfast.patterns._source import Source
 from holdfast.patterns._values import ABSENT, JSON, LOADING, Serializer, jittered, stored, value_of
@@ -90,7 +90,7 @@ class Cached(Generic[K, V]):
         stale_for: how long after that it is still served, while it is loaded again in the background.
         negative_ttl: how long None is kept; 0: not at all. Default: `ttl`, but at most 5 s.
         serializer: JSON, TEXT, BYTES or your own.
-        bound_ms: reads may miss invalidations of the last so many ms. A near cache serves only such reads.
+        bound_ms: reads may miss the invalidations of others for so long. A near cache serves only such reads.
         refresh_ahead: a read in this last share of `ttl` loads the value again in the background.
         jitter: `ttl` varies between keys by this share, up and down.
         load_timeout: for one call of `load` or `store`, and again for the wait before it.
@@ -154,6 +154,7 @@ class Cached(Generic[K, V]):
         self._fills: dict[bytes, asyncio.Task[Filled]] = {}
         self._refreshes: set[bytes] = set()
         self._tried: OrderedDict[tuple[bytes, int], float] = OrderedDict()  # no refresh of it until then
+        self._invalidated: OrderedDict[bytes, float] = OrderedDict()  # b"": all keys; see `_bound_of`
         self._tasks: set[asyncio.Task[Any]] = set()
 
     # ---- reading ----
@@ -194,7 +195,7 @@ class Cached(Generic[K, V]):
         self._client._home.check()
         began = next(self._loads.moments)
         found: Reading | bytes | None
-        found = seen = await self._loads.read(key, self._bound_ms)
+        found = seen = await self._loads.read(key, self._bound_of(key))
         while not isinstance(found, bytes):
             if found is not None and (fetched := self._decoded(key, found)) is not None:
                 if self._needs_refresh(key, found):
@@ -209,6 +210,11 @@ class Cached(Generic[K, V]):
             is_current = filled.moment > began or (seen is not None and seen.revision == filled.mark)
             found = filled.found if is_current else None
         return self._counted(Fetched(value_of(self._serializer, found), "loader", 0.0, False))
+
+    def _bound_of(self, key: bytes) -> int | None:
+        """None while a replica may lack this object's own invalidation."""
+        own = self._invalidated
+        return None if own and max(own.get(key, 0), own.get(b"", 0)) > self._clock_ms() else self._bound_ms
 
     def _counted(self, fetched: Fetched[V]) -> Fetched[V]:
         self.counts[fetched.source] += 1
@@ -298,20 +304,26 @@ class Cached(Generic[K, V]):
         if store is None:
             raise invalid("store", "is not given: pass it to Cached, or use `writing`")
 
+        has_stored = asyncio.Event()
+
         async def through() -> None:
             async with self.writing(key):
                 try:
                     await source.threads.call(partial(store, key, value), source.slots.release)
                 except Exception as problem:
                     raise StoreError(f"the store of {name!r} raised {problem!r}") from problem
+                finally:
+                    has_stored.set()
 
         try:
             async with asyncio.timeout(source.timeout_s):
                 await source.slots.acquire()
             # A store that is late is not cancelled: it may still commit, and must be followed by its delete.
-            await asyncio.wait_for(asyncio.shield(self._spawn(through())), source.timeout_s)
+            task = self._spawn(through())
+            await asyncio.wait_for(has_stored.wait(), source.timeout_s)
         except TimeoutError:
             raise StoreError(f"the store of {name!r} took more than {source.timeout_s:g} s") from None
+        await asyncio.shield(task)
 
     @contextlib.asynccontextmanager
     async def writing(self, *keys: K) -> AsyncIterator[None]:
@@ -321,8 +333,11 @@ class Cached(Generic[K, V]):
             full_key(self._prefix, key)
         try:
             yield
-        finally:
-            await self.invalidate(*keys)
+        except BaseException as problem:
+            with noted_on(problem):
+                await self.invalidate(*keys)
+            raise
+        await self.invalidate(*keys)
 
     async def invalidate(self, *keys: K) -> None:
         """Call it after the commit. Loads under way are not stored. Raises InvalidationError."""
@@ -333,17 +348,26 @@ class Cached(Generic[K, V]):
             for first in range(0, len(names), KEYS_AT_ONCE):
                 await asyncio.gather(*map(self._client.delete, names[first : first + KEYS_AT_ONCE]))
 
-        await self._confirmed(delete(), f"{names[0]!r}" if len(names) == 1 else f"{len(names)} keys")
+        await self._confirmed(delete(), names, f"{names[0]!r}" if len(names) == 1 else f"{len(names)} keys")
 
     async def invalidate_all(self) -> None:
         """As `invalidate`, for all keys of the prefix."""
         self._client._home.check()
-        await self._confirmed(self._client.delete_range(prefix=self._prefix), f"the keys at {self._prefix!r}")
+        await self._confirmed(
+            self._client.delete_range(prefix=self._prefix), [b""], f"the keys at {self._prefix!r}"
+        )
 
-    async def _confirmed(self, delete: Coroutine[Any, Any, object], what: str) -> None:
+    async def _confirmed(self, delete: Coroutine[Any, Any, object], names: list[bytes], what: str) -> None:
         try:
             await asyncio.shield(self._spawn(delete))
         except HoldfastError as problem:
             if not is_outage(problem):
                 raise
             raise InvalidationError(f"{what} may still be cached ({problem}): invalidate again") from problem
+        if self._bound_ms and not self._client._near_hit:  # a near cache sees its client's writes
+            own, now_ms = self._invalidated, self._clock_ms()
+            while own and next(iter(own.values())) <= now_ms:
+                own.popitem(last=False)
+            for name in names:
+                own[name] = now_ms + self._bound_ms
+                own.move_to_end(name)

@@ -6,10 +6,12 @@ import functools
 import hashlib
 import inspect
 import json
+import sys
 from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from pathlib import Path
 from typing import Any, Final, ParamSpec, Protocol, TypeVar, Unpack, cast
 from uuid import UUID
 
@@ -33,7 +35,7 @@ class CachedFunction(Protocol[P, R_co]):
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
 
 
-def cached(
+def cached(  # noqa: C901 - small closures
     client: Client | BlockingClient | Callable[[], Client | BlockingClient],
     *,
     ttl: Seconds,
@@ -52,11 +54,11 @@ def cached(
         **options: as for `Cached`.
     """
 
-    def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:
+    def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:  # noqa: C901
         name, signature = getattr(function, "__qualname__", "<>"), inspect.signature(function)
         if prefix is None and "<" in name:
             raise invalid("prefix", f"is needed, because several functions may be called {name}")
-        start = name_of(f"{function.__module__}.{name}/" if prefix is None else prefix, "prefix")
+        start = name_of(f"{_module_of(function)}.{name}/" if prefix is None else prefix, "prefix")
         is_async = inspect.iscoroutinefunction(function)
 
         @functools.lru_cache(maxsize=8)
@@ -76,20 +78,54 @@ def cached(
             return text if len(text) <= READABLE_MAX else hashlib.sha256(text.encode()).hexdigest()
 
         def fetch(args: Any, kwargs: Any) -> Any:
-            call = functools.partial(function, *args, **kwargs)
-            return cache()._fetch(full_key(start, key_of(args, kwargs)), call)
+            known, (args, kwargs) = key_of(args, kwargs), _copied((args, kwargs))
+
+            def call() -> Any:  # a refresh runs after the caller has gone on
+                if key_of(args, kwargs) != known:
+                    raise ValueError("an argument has changed since the call: pass its key, not the object")
+                return function(*args, **kwargs)
+
+            async def awaited() -> Any:
+                return await call()
+
+            return cache()._fetch(full_key(start, known), awaited if is_async else call)
 
         async def awaiting(*args: Any, **kwargs: Any) -> Any:
             return (await fetch(args, kwargs)).value
 
         wrapper: Any = awaiting if is_async else lambda *args, **kwargs: fetch(args, kwargs).value
         functools.update_wrapper(wrapper, function)
-        wrapper.invalidate = lambda *args, **kwargs: cache().invalidate(key_of(args, kwargs))
+        wrapper.invalidate = lambda *args, **kwargs: cache().invalidate(
+            key_of(_with_self(function, args), kwargs)
+        )
         if not callable(client):
             cache()  # reports wrong arguments now
         return cast("CachedFunction[P, R_co]", wrapper)
 
     return decorate
+
+
+def _module_of(function: Any) -> str:
+    """Every script is called __main__, so it gets the name under which it would be imported."""
+    name = str(function.__module__)
+    if name not in {"__main__", "__mp_main__"}:
+        return name
+    known = vars(sys.modules[name])
+    return str(known["__spec__"].name if known.get("__spec__") else Path(known.get("__file__", name)).stem)
+
+
+def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
+    is_method = next(iter(inspect.signature(function).parameters), "") in {"self", "cls"}
+    if is_method and (not args or (type(args[0]).__module__ == "builtins" and not isinstance(args[0], type))):
+        raise invalid("self", "is missing: write obj.method.invalidate(obj, ...)")
+    return args
+
+
+def _copied(value: Any) -> Any:
+    """With its own lists, dicts and sets. Other objects are shared."""
+    if type(value) is dict:
+        return {name: _copied(item) for name, item in value.items()}
+    return type(value)(map(_copied, value)) if type(value) in (list, tuple, set) else value
 
 
 def _text(value: object) -> str:

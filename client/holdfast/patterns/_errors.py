@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 
 class PatternError(Exception):
     """Base class."""
@@ -41,3 +44,12 @@ class LockTimeoutError(PatternError, TimeoutError):
 
 class LeaseLostError(PatternError):
     """The lock or permit could not be renewed in time. Somebody else may have it."""
+
+
+@contextmanager
+def noted_on(first: BaseException) -> Iterator[None]:
+    """An InvalidationError must not hide that the write itself has failed."""
+    try:
+        yield
+    except InvalidationError as second:
+        first.add_note(str(second))

@@ -21,10 +21,11 @@ from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, UnknownOutcomeError
 from holdfast.patterns._arguments import Seconds, checked_client, count, duration_ms, name_of
 from holdfast.patterns._errors import LeaseLostError, LockTimeoutError, NamespaceEvictsError
-from holdfast.types import Level
+from holdfast.types import Level, PutResult
 
 SAFE_SHARE: Final = 0.9
 TTL_MS_MIN: Final = 500
+GIVE_BACK_S: Final = 0.5
 PERMITS_MAX: Final = 1000
 PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
 
@@ -141,6 +142,19 @@ class Semaphore:
         if not was_held:
             lease.check()
 
+    async def _take(self, key: bytes, revision: int, owner: bytes) -> PutResult:
+        """A caller that is cancelled waits for the answer, to give back what it has got."""
+        taking = asyncio.ensure_future(
+            self._client.compare_and_set(key, revision, owner, ttl_ms=self._ttl_ms)
+        )
+        try:
+            return await asyncio.shield(taking)
+        except asyncio.CancelledError:
+            with contextlib.suppress(HoldfastError, TimeoutError):
+                async with asyncio.timeout(GIVE_BACK_S):
+                    await self._client.delete(key, if_revision=(await taking).revision)
+            raise
+
     async def _acquire(self, wait: Seconds) -> Lease:
         wait_s, client = duration_ms(wait, "wait", 0) / 1000, self._client
         await check_never_evicts(client)
@@ -152,7 +166,7 @@ class Semaphore:
             for key, reading in sorted(free, key=lambda pair: (not pair[1], random.random())):
                 sent_ms = client._backend.clock_ms()
                 try:
-                    taken = await client.compare_and_set(key, reading.revision, owner, ttl_ms=self._ttl_ms)
+                    taken = await self._take(key, reading.revision, owner)
                 except ConditionFailedError:
                     continue
                 except UnknownOutcomeError:

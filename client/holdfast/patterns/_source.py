@@ -15,6 +15,8 @@ from typing import Any, Final
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
 
 THREAD_IDLE_S: Final = 60.0
+_loading: contextvars.ContextVar[tuple[Source, ...]] = contextvars.ContextVar("loading", default=())
+"""The sources whose loaders the present code runs in."""
 
 
 class Threads:
@@ -91,6 +93,8 @@ class Source:
     def refusal(self, key: bytes) -> CircuitOpenError | None:
         """Why the key may not be loaded now."""
         left_s = (self._probe_at - self._clock_ms()) / 1000
+        if key in self._failed and len(self._failed) >= self._failures_max:
+            left_s += self._pause_ms / 2000  # or one bad key could take every probe
         if left_s <= 0 or not self._is_open(key):
             return None
         return CircuitOpenError(
@@ -99,21 +103,26 @@ class Source:
 
     async def load(self, key: bytes, function: Callable[[], Any]) -> Any:
         """Raises LoadError."""
+        # A loader that reads its own cache already has a slot, and would wait for itself.
+        slots = asyncio.Semaphore() if self in _loading.get() else self.slots
+        _loading.set((*_loading.get(), self))  # each load has a task, and so a context, of its own
         try:
             async with asyncio.timeout(self.timeout_s):
-                await self.slots.acquire()
+                await slots.acquire()
         except TimeoutError:
             message = f"the load of {key!r} waited {self.timeout_s:g} s for others: see `concurrency`"
             raise self._failure(key, LoadTimeoutError(message)) from None
         if refusal := self.refusal(key):
-            self.slots.release()
+            slots.release()
             raise refusal
         if self._is_open(key):
             self._probe_at = self._clock_ms() + self._pause_ms
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
-                value = await self.threads.call(function, self.slots.release)
-        except Exception as problem:
+                value = await self.threads.call(function, slots.release)
+        except (Exception, asyncio.CancelledError) as problem:
+            if (task := asyncio.current_task()) and task.cancelling():
+                raise
             if limit.expired():
                 late = LoadTimeoutError(f"the load of {key!r} took more than {self.timeout_s:g} s")
                 raise self._failure(key, late) from None

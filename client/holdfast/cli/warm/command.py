@@ -53,9 +53,9 @@ def warm(
 ) -> None:  # fmt: skip
     """Adds missing keys from a database, a file or a cluster.
 
-    A key that exists is never changed. A row of --query is stored as a JSON object; if its only other column
-    is called value, as that value. A row that changes in the moment between its read and its write can stay
-    outdated until it expires.
+    A key that exists is never changed, so the first row of a key wins. A row of --query is stored as a JSON
+    object. If its only other column is called value, that is stored; text stays as it is, for
+    serializer=TEXT. A row that changes between its read and its write can stay outdated until it expires.
     """
     if [url, file, cluster].count(None) != 2:
         raise click.UsageError("give one of --database, --file and --cluster")

@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from holdfast.cli.commands import CommandError
@@ -16,12 +17,14 @@ from holdfast.patterns._source import Threads
 PAGE_S: Final = 60.0
 
 
-async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> Pages:
-    """The position is the last key. Raises CommandError."""
+def _engine(url: str) -> Any:
+    file = url.removeprefix("sqlite:///")
+    if file != url and "?" not in file and not Path(file).exists():  # SQLite would create it
+        raise CommandError(f"there is no database at {file}")
     try:
         import sqlalchemy as sql  # an extra
 
-        engine = sql.create_engine(_with_driver(url), poolclass=sql.QueuePool, pool_pre_ping=True)
+        return sql.create_engine(_with_driver(url), poolclass=sql.QueuePool, pool_pre_ping=True)
     except ImportError as problem:
         needs = "the extra `sql` of holdfast-cache, and the driver of the database, such as psycopg"
         raise CommandError(f"--database needs {needs}: {problem}") from None
@@ -29,6 +32,13 @@ async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> P
         raise CommandError(
             "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE"
         ) from None
+
+
+async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> Pages:
+    """The position is the last key. Raises CommandError."""
+    engine = _engine(url)
+    import sqlalchemy as sql  # `_engine` has found it
+
     inner = sql.text(query.strip().rstrip(";").replace(":", r"\:") + "\n").columns().subquery("warmed")
     everything, threads = sql.select(sql.text("*")).select_from(inner), Threads()
 
@@ -47,17 +57,22 @@ async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> P
                 f"--query needs a key and more columns, each with its own name; it has {names}"
             )
         key: Any = sql.column(names[0])
+        if after is None and (await ask(everything.where(key.is_(None)).limit(1)))[1]:
+            yield [BadRow(0, f"the rows whose {names[0]} is NULL", "no key")], None
         while True:
-            bound = bytes(after) if isinstance(after, list) else after
-            rest = (
-                key.is_not(None)
-                if after is None
-                else key > sql.bindparam("after", bound, sql.types.NullType())
+            bound = sql.bindparam(
+                "after", bytes(after) if isinstance(after, list) else after, sql.types.NullType()
             )
-            _, found = await ask(everything.where(rest).order_by(key).limit(size))
+            rest = everything.where(key.is_not(None) if after is None else key > bound).order_by(key)
+            _, found = await ask(rest.limit(size))
             if not found:
                 return
             after = found[-1][0]
+            if isinstance(after, str):  # to the database, "a" and "A" may be equal
+                _, equal = await ask(
+                    everything.where(key == sql.bindparam("last", after, sql.types.NullType())).limit(10_000)
+                )
+                found = [*found, *(row for row in equal if row not in found)]
             after = (
                 list(after)
                 if isinstance(after, bytes)

@@ -14,6 +14,7 @@ from holdfast.cli.data.client import open_client
 from holdfast.cli.files.background import Batch, batches
 from holdfast.cli.files.opening import Asked, open_file
 from holdfast.cli.files.problems import FileError, Problems
+from holdfast.cli.files.repeats import Repeats
 from holdfast.cli.files.rows import Row
 from holdfast.patterns._values import LOADING
 
@@ -22,7 +23,7 @@ Pages = AsyncGenerator[tuple[Batch, Any], None]
 
 async def of_file(path: Path, prefix: bytes, size: int, done: int | None) -> Pages:
     """The position is the number of rows."""
-    read = 0
+    read, repeats = 0, Repeats()
     try:
         with path.open("rb", buffering=0) as raw:
             async with aclosing(batches(open_file(raw, Asked(), Problems(note, shown=1).add))) as found:
@@ -32,8 +33,12 @@ async def of_file(path: Path, prefix: bytes, size: int, done: int | None) -> Pag
                         rows = [r._replace(key=prefix + r.key) if isinstance(r, Row) else r for r in rows]
                         yield rows, read + first + len(rows)
                     read += len(batch)
+                    for row in (row for row in batch if isinstance(row, Row)):
+                        repeats.add(row.key, row.line)
+        if any(twice := repeats.find()):
+            note("warning: {} rows repeat a key, as in lines {} and {}; the first is kept".format(*twice))
     except (FileError, TextFileError) as problem:
-        raise CommandError(f"{path}: {problem}. Options for formats are those of `holdfast load`") from None
+        raise CommandError(f"{path}: {problem}. Only `holdfast load` has such options") from None
 
 
 async def of_cluster(

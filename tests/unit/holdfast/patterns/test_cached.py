@@ -311,3 +311,49 @@ def test_a_wrong_argument_is_named(wrong):
     """When the cache is made."""
     with pytest.raises(InvalidError, match=next(iter(wrong))):
         Database().cache(**wrong)
+
+
+@in_loop
+async def test_a_function_may_call_itself_and_its_caller_change_an_argument():
+    """It does not wait for its own place, and a refresh uses the arguments of its key."""
+    client = FakeClient()
+
+    @cached(client, prefix="f/", ttl=60, stale_for=600, concurrency=1)
+    async def depth(query):
+        return query["n"] and 1 + await depth({"n": query["n"] - 1})
+
+    query = {"n": 3}
+    assert await depth(query) == 3
+    client.advance(100_000)
+    await depth(query)
+    query["n"] = 0
+    while others := asyncio.all_tasks() - {asyncio.current_task()}:
+        await asyncio.wait(others)
+    assert await depth({"n": 3}) == 3
+
+
+@in_loop
+async def test_a_failed_store_is_not_hidden_by_a_failed_invalidation():
+    """InvalidationError would mean that the database is written."""
+    database = Database()
+    database.client.fail_next("delete", Reason.NO_QUORUM)
+    with pytest.raises(StoreError, match="may still be cached"):
+        await database.cache(store=lambda *_: 1 / 0).write(1, "new")
+
+
+@pytest.mark.parametrize("turns", range(12))
+@in_loop
+async def test_a_cancelled_caller_leaves_no_lock(turns):
+    """At whatever step of taking it."""
+    client = FakeClient()
+
+    async def hold():
+        async with _leases.Lock(client, "lock").hold():
+            await asyncio.Future()
+
+    task = asyncio.create_task(hold())
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.wait([task])
+    assert not await client.get("lock")
