@@ -60,6 +60,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             nodes = processes.of_host(config)
             if not options.process:
                 return asyncio.run(host.run(config, sys.argv[1:] if arguments is None else arguments))
+            if options.process > len(nodes):
+                raise ConfigError("processes", "was lowered while they run: restart all of them")  # noqa: TRY301
             host.end_with_parent()
             config = nodes[options.process - 1]
         _run(config)

@@ -386,7 +386,8 @@ def _check_identity(
 
 def refuse_strangers(path: Path) -> None:
     """Raises DirectoryRefusedError if a directory without a node contains files that no first start left."""
-    strangers = sorted({entry.name for entry in path.iterdir()} - _HARMLESS) if path.exists() else []
+    entries = {*path.iterdir()} - {*path.glob("process-[0-9]*")} if path.exists() else ()  # see `processes`
+    strangers = sorted({entry.name for entry in entries} - _HARMLESS)
     if strangers:
         raise DirectoryRefusedError(
             f"data directory {path} is not empty and belongs to no node: it contains {strangers[0]!r}"

@@ -22,6 +22,8 @@ from holdfast_node.network.certificates import NodeCertificates
 log = logging.getLogger(__name__)
 
 RESTART_S_MIN, RESTART_S_MAX = 1.0, 30.0
+STOP_S = 20.0
+"""A process that has not stopped by then is killed."""
 _UNUSED_ID = 65_535
 
 
@@ -35,6 +37,8 @@ async def run(config: Config, arguments: Sequence[str]) -> int:
         for process in range(2, config.processes + 1):
             tasks.create_task(_keep_running(arguments, process, stopping))
         status = await _run_one(arguments, 1, stopping)
+        if not stopping.is_set():
+            log.error("host.process_ended process=1 status=%d: the others stop too", status)
         stopping.set()
     return status
 
@@ -72,9 +76,15 @@ async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
 async def _run_one(arguments: Sequence[str], process: int, stopping: asyncio.Event) -> int:
     command = [sys.executable, "-m", "holdfast_node", *arguments, "--process", str(process)]
     child = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE, process_group=0)
-    assert child.stdin is not None, "it was asked for"
-    stopped, pipe = asyncio.ensure_future(stopping.wait()), child.stdin
-    stopped.add_done_callback(lambda _: pipe.close())
+
+    async def stop() -> None:
+        assert child.stdin is not None, "it was asked for"
+        await stopping.wait()
+        child.stdin.close()
+        await asyncio.sleep(STOP_S)
+        child.kill()
+
+    stopped = asyncio.create_task(stop())
     status = await child.wait()
     stopped.cancel()
     return status if status >= 0 else 128 - status

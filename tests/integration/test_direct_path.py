@@ -8,6 +8,8 @@ import itertools
 import signal
 import socket
 import ssl
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -214,3 +216,39 @@ def test_tls_and_rights_are_those_of_grpc(tmp_path):
             cluster.settle()
             with pytest.raises(UnauthenticatedError):
                 by_token.get("a")
+
+
+def test_rows_keep_their_place_among_writes_after_a_split_and_when_full(cluster):
+    """A row that was sent again would land behind a later write of its key."""
+    command(cluster, "plan pause split-by-size merge")
+    command(cluster, "namespace create order --noevict --budget 1MiB")
+
+    async def run():
+        async with holdfast.connect(cluster.endpoints, namespace="order", timeout_s=30) as client:
+            await client.put("big", bytes((1 << 20) - 2000))
+            puts = [client.put("a", bytes(4000)), *(client.put(key, "new") for key in "xyza")]
+            outcomes = await asyncio.gather(*puts, client.delete("big"), return_exceptions=True)
+            assert isinstance(outcomes[0], holdfast.OutOfSpaceError)
+            group = client._backend.map.locate("order", b"a").group
+            await asyncio.to_thread(command, cluster, f"shard split {group} --at m --wait")
+            await asyncio.gather(*(client.put(key, "old") for key in "axyz"), client.delete("a"))
+            assert [found.value for found in await client.get_many(["a", "x"])] == [None, b"old"]
+
+    asyncio.run(run())
+
+
+SIGNALLED = """
+import holdfast, signal, sys
+for direct in True, False:
+    with holdfast.connect_blocking(sys.argv[1], direct=direct, timeout_s=30) as client:
+        signal.signal(signal.SIGALRM, lambda *_: client.increment("signalled"))
+        for us in range(500):
+            signal.setitimer(signal.ITIMER_REAL, (1 + us % 100) / 1e6)
+            client.increment("signalled")
+        signal.signal(signal.SIGALRM, signal.SIG_IGN)
+"""
+
+
+def test_a_signal_handler_may_write_during_a_write(cluster):
+    """Neither fails, and nothing hangs."""
+    subprocess.run([sys.executable, "-c", SIGNALLED, cluster.endpoints], check=True, timeout=100)

@@ -50,6 +50,8 @@ def test_the_nodes_of_a_host_start_and_stop_together(tmp_path):
         assert starts == 2
         assert Holdfast(address)("node", "list", "-o", "json").out.count('"address"') == 3
     eventually(lambda: not any(map(is_open, ports)), "all nodes have ended")
+    assert Holdfast(address)("node", "reset", "--data", str(tmp_path / "data"), "--yes").status == 0
+    assert sorted(each.name for each in (tmp_path / "data").iterdir()) == ["process-2", "process-3"]
 
 
 def test_ports_that_would_overlap_are_refused(tmp_path):

@@ -67,7 +67,7 @@ def test_rows_have_the_results_and_events_of_single_operations(entries, units, b
     for hidden in (None, STAMP + 40):
         found = by_columns.read(decode_operation(asked, units), hidden).many
         gets = [one_by_one.read(decode_operation(operation("get", key), units), hidden) for key in KEYS]
-        assert list(zip(*found, strict=True)) == [
+        assert list(zip(*found[:3], strict=True)) == [
             (get.revision, get.value or b"", get.ttl_ms) for get in gets
         ]
 

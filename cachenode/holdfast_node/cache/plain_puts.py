@@ -36,7 +36,8 @@ def as_one(results: Sequence[OpResult]) -> OpResult:
     """The result of a PutMany, from those of its rows."""
     if isinstance(results, Successes):
         return OpResult(many=ManyResults(results.revisions))
-    return OpResult(many=ManyResults([0 if result.error else result.revision for result in results]))
+    revisions = [0 if result.error else result.revision for result in results]
+    return OpResult(many=ManyResults(revisions, errors=tuple(result for result in results if result.error)))
 
 
 def apply(

@@ -33,6 +33,7 @@ class ManyResults(NamedTuple):
     revisions: Sequence[int]
     values: Sequence[bytes] = ()
     ttls: Sequence[int] = ()
+    errors: Sequence[OpResult] = ()
 
 
 class OpResult(NamedTuple):

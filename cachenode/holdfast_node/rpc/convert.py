@@ -131,9 +131,13 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
         results.add(sequence=sequence, error=problem, revision=revision)
         return 128
     if result.many is not None:
-        revisions, values, ttls = result.many
-        results.add(sequence=sequence, many={"revisions": revisions, "values": values, "ttl_ms": ttls})
-        return 16 * len(revisions) + sum(map(len, values))
+        revisions, values, ttls, refused = result.many
+        errors = [error_message(error_of(row)) for row in refused]
+        results.add(
+            sequence=sequence,
+            many={"revisions": revisions, "values": values, "ttl_ms": ttls, "errors": errors},
+        )
+        return 16 * len(revisions) + sum(map(len, values)) + 128 * len(errors)
     if page is None and txn is None:
         # Puts, gets and similar operations. None and 0 take no bytes on the wire.
         if number or deleted or more:

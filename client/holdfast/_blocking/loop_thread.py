@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import queue
 import selectors
 import threading
 from collections.abc import Callable, Coroutine
@@ -81,18 +82,35 @@ class LoopThread:
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the loop and returns its result."""
+        # A concurrent future would hold a lock that the loop needs, while a signal handler waits for it.
+        ended: queue.SimpleQueue[asyncio.Task[T]] = queue.SimpleQueue()
+        tasks: list[asyncio.Task[T]] = []
+
+        def start() -> None:
+            tasks.append(self._loop.create_task(work))
+            tasks[0].add_done_callback(ended.put)
+
+        def abandon() -> None:
+            if not tasks:
+                work.close()
+            elif not tasks[0].cancel() and not tasks[0].cancelled():
+                tasks[0].exception()  # or asyncio would log it
+
         try:
-            future = self._submit(work)
-        except BaseException:
+            self._submit(start)
+            task = self._wait(ended.get)
+        except ClientUnusableError:
             work.close()
             raise
-        try:
-            return self._wait(future.result)
         except BaseException:
-            future.cancel()
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(abandon)
             raise
+        if task.cancelled():
+            raise concurrent.futures.CancelledError
+        return task.result()
 
-    def _submit(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+    def _submit(self, start: Callable[[], None]) -> None:
         self.birth.check()  # a forked process has neither the loop nor the thread
         if threading.current_thread() is self._thread:
             message = (
@@ -103,7 +121,7 @@ class LoopThread:
         with self._lock:
             if self._is_stopped:
                 raise ClientUnusableError(Reason.STOPPED, CLOSED)
-            return asyncio.run_coroutine_threadsafe(work, self._loop)
+            self._loop.call_soon_threadsafe(start)
 
     def stop(self) -> None:
         """Stops the loop and waits for its thread to end."""

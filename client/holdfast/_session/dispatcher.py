@@ -160,6 +160,11 @@ class Dispatcher:
         if not level:
             call.not_after = int(self._group_clocks.stamp_at(shard.group, elapsed_ms() + 1000 * timeout_s))
         table[call.sequence] = call
+        if (
+            call.sequence != self._sequence
+        ):  # a signal handler has made a call, which did not know of this one
+            del table[call.sequence]
+            return None
         return call, stream
 
     def adopt(self, call: Call, stream: NodeStream, failure: HoldfastError | None) -> None:

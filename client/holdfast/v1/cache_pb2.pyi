@@ -135,6 +135,9 @@ class PutMany(_message.Message):
     """Independent puts without conditions to one shard, as columns of 1..1000 rows. Needs feature level 3. Each row counts
     as an operation of its frame. Operation.sequence only identifies the answer; Operation.not_after_ms is absent.
 
+    If the rows are in several shards, or the caller may not write some, each row is answered as a PutMany of its own,
+    under the row's sequence, and Operation.sequence gets no answer. So rows keep their place among the other writes.
+
     A row may be retried in a PutMany, or as a Put with its sequence and not_after_ms. A write that was sent as a Put
     and may have taken effect must be retried as a Put.
     """
@@ -186,9 +189,10 @@ class ManyResults(_message.Message):
     REVISIONS_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """PutMany: the revision of each write; 0: it was refused, and a Put of it tells why.
+        """PutMany: the revision of each write; 0: it was refused.
         GetMany: the revision of each key; 0: it does not exist. The rows end with the value that reaches 1 MiB.
         """
 
@@ -198,16 +202,21 @@ class ManyResults(_message.Message):
 
     @_builtins.property
     def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def errors(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Error]:
+        """PutMany: one for each row that was refused."""
+
     def __init__(
         self,
         *,
         revisions: _abc.Iterable[_builtins.int] | None = ...,
         values: _abc.Iterable[_builtins.bytes] | None = ...,
         ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
+        errors: _abc.Iterable[_types_pb2.Error] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revisions", b"revisions", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["errors", b"errors", "revisions", b"revisions", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -156,6 +156,11 @@ class Caller:
             what = "this key" if op.key else "all of these keys"
             raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
 
+    def lacks(self, namespace: str, op: Op, skip: int) -> bool:
+        """Whether a known caller lacks a right for the operation. Records nothing."""
+        grants = self._gate.identify(self.claim).grants
+        return grants is not None and not grants.to_keys(namespace).permit_all((op,), skip)
+
     def visible(self, shards: ShardMap) -> ShardMap:
         """The map without the namespaces that it must not know of."""
         if not self._gate.enabled or (grants := self.grants("read the map")).may_monitor:

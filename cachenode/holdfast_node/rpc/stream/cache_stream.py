@@ -36,6 +36,7 @@ from holdfast_node.rpc import convert
 from holdfast_node.rpc.access.callers import Caller
 from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.stream.answers import Answers, Frame, Reply
+from holdfast_node.rpc.stream.rows import take_apart
 from holdfast_node.rpc.stream.unsent import SHARED
 from holdfast_node.shard.answer_size import answer_bytes, answers_values, too_large
 from holdfast_node.shard.reads import Read
@@ -172,6 +173,8 @@ class CacheStream:
             if rows > limits.FRAME_OPERATIONS_MAX:
                 self._refuse_frame(len(data), raw.operations, convert.too_many_operations(rows))
                 return
+            if rows > len(ops) and take_apart(served, self._caller, raw, ops):
+                ops = convert.operations_of(raw.SerializeToString(), raw, units)
             frame = self._opened(len(data), len(ops))
             frame.working = rows
             served.traffic.in_flight_operations += frame.working

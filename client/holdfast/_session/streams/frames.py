@@ -4,8 +4,8 @@ Invariants:
 
 - Writes to one shard stay in their order. A get of a key that the frame writes is sent alone, behind the
   write, so that the other gets need not wait for it.
-- Columns are only a cheaper form. A row that they cannot answer is sent again alone, and has the outcome that
-  it would have had without them.
+- Columns are only a cheaper form. Each put gets its own result or error, in its place among the writes. A get
+  that they cannot answer is sent again alone.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import Any, Final, cast
 from holdfast._protocol import wire
 from holdfast._session.call import Call, Frame, HedgedRead
 from holdfast.errors import Reason
-from holdfast.types import Outcome, PutResult, Reading, Served
+from holdfast.types import PutResult, Reading, Served
 
 ROWS_MIN: Final = 4  # fewer are cheaper as operations of their own
 ROW_BYTES_MAX: Final = 4096  # of a value; the rows of a frame then fit into one operation
 
-# These refusals of columns may concern only some of the rows.
+# These refusals of a GetMany may concern only some of the rows.
 _OF_SOME_ROWS: Final = frozenset({Reason.CROSS_SHARD, Reason.PERMISSION_DENIED, Reason.INVALID})
 _GET: Final = wire.TAG_GET[0]
 _new: Final = tuple.__new__  # a third of the cost of a named tuple's constructor
@@ -35,6 +35,16 @@ class Rows:
     def __init__(self, calls: Sequence[Call], frame: Frame) -> None:
         self.calls: list[Call | HedgedRead] = list(calls)
         self.frame = frame
+
+    def errors(self, result: Any) -> Iterable[Any]:
+        """Of the calls that `settle` leaves. Those without one are sent again alone."""
+        if not result.HasField("error"):
+            return cast("Iterable[Any]", result.many.errors)
+        return (
+            ()
+            if self.calls[0].level and result.error.reason in _OF_SOME_ROWS
+            else [result.error] * len(self.calls)
+        )
 
     def settle(self, many: Any, served: Served) -> list[Call | HedgedRead]:
         """Ends the calls that ManyResults answers, and returns the others."""
@@ -65,9 +75,17 @@ def calls_in(sent: Iterable[Call | HedgedRead | Rows]) -> list[Call | HedgedRead
     return [call for each in sent for call in (each.calls if isinstance(each, Rows) else (each,))]
 
 
-def concerns_all_rows(error: Any) -> bool:
-    """Whether each row would have got this error of its columns."""
-    return bool(error.outcome != Outcome.REFUSED or error.reason not in _OF_SOME_ROWS)
+def take_row(
+    outstanding: dict[int, Call | HedgedRead | Rows], sequence: int
+) -> Call | HedgedRead | Rows | None:
+    """Removes a row that is answered alone. The node then answers each row of its PutMany so."""
+    for whole, rows in outstanding.items():
+        if isinstance(rows, Rows) and any(call.sequence == sequence for call in rows.calls):
+            del outstanding[whole]
+            rows.frame.unanswered += len(rows.calls) - 1
+            outstanding.update((call.sequence, Rows([cast("Call", call)], rows.frame)) for call in rows.calls)
+            return outstanding.pop(sequence)
+    return None
 
 
 def grouped(calls: Sequence[Call]) -> list[list[Call]]:

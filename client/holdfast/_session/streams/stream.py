@@ -398,7 +398,7 @@ class NodeStream:
         for answers in response.answers:
             served = self._listener.on_answers(self, answers)
             for result in answers.results:
-                call = pop(result.sequence, None)
+                call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
                 if call is None:
                     continue
                 frame = call.frame
@@ -417,11 +417,10 @@ class NodeStream:
         self._listener.on_response_end()
 
     def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
-        if result.HasField("error") and frames.concerns_all_rows(result.error):
-            for call in rows.calls:
-                self._listener.on_failure(call, self, wire.failure(result.error))
-        else:
-            self._listener.on_rows(len(result.many.revisions), rows.settle(result.many, served))
+        left = iter(rows.settle(result.many, served))
+        for problem, call in zip(rows.errors(result), left, strict=False):
+            self._listener.on_failure(call, self, wire.failure(problem))
+        self._listener.on_rows(len(result.many.revisions), list(left))
 
     def _frame_answered(self, frame: Frame) -> None:
         took, average = self._loop.time() - frame.packed_at, self._answer_time_s

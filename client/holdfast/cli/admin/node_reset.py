@@ -45,7 +45,7 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
 
     Without its data the node cannot return under its old id: the other nodes refuse it. Start it with
     `holdfast serve --join`, and it becomes a new node with a new id. The planner replaces the old replicas;
-    then `holdfast node remove` removes the old id.
+    then `holdfast node remove` removes the old id. The folders of the host's other `processes` stay.
     """
     if not (folder / IDENTITY_FILE).is_file():
         raise CommandError(f"{folder} is not a node's data directory: it has no {IDENTITY_FILE}")
@@ -67,6 +67,10 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
         if not dry_run:
             try:
                 os.rename(folder, aside)  # noqa: PTH104 the lock is held on the folder's own file
+                for other in list(aside.glob("process-*")):
+                    folder.mkdir(mode=0o700, exist_ok=True)
+                    os.chown(folder, aside.stat().st_uid, aside.stat().st_gid)
+                    other.rename(folder / other.name)
             except OSError as problem:
                 raise CommandError(f"cannot rename {folder} to {aside}: {problem.strerror}") from None
     if options.is_json:
