@@ -3,7 +3,8 @@
  *   cc device.c -o device -lcurl -lcjson -lm
  *   ./device http://127.0.0.1:7400 NAME SECONDS
  *
- * For https://, set HOLDFAST_TLS_CA, _CERT and _KEY. cJSON keeps numbers as doubles, and strings up to a NUL.
+ * For https://, set HOLDFAST_TLS_CA, and _CERT and _KEY or HOLDFAST_TOKEN.
+ * cJSON keeps about 15 digits of a number, and strings up to a NUL.
  */
 #include <cjson/cJSON.h>
 #include <curl/curl.h>
@@ -64,6 +65,11 @@ static int call(const char *url) {
     CURL *curl = curl_easy_init();
     struct curl_slist *headers = curl_slist_append(NULL, "content-type: application/grpc");
     headers = curl_slist_append(curl_slist_append(headers, "te: trailers"), "grpc-timeout: 120S");
+    if (getenv("HOLDFAST_TOKEN") && *getenv("HOLDFAST_TOKEN") && !strncmp(url, "https:", 6)) {
+        char line[256];
+        snprintf(line, sizeof line, "authorization: Bearer %s", getenv("HOLDFAST_TOKEN"));
+        headers = curl_slist_append(headers, line);
+    }
     for (int i = 1; i < 5; i++) request[i] = (sent - 5) >> (32 - 8 * i); /* a zero, then the length */
     received = retry_after_ms = 0, status = -1;
     curl_easy_setopt(curl, CURLOPT_URL, url);
@@ -101,8 +107,9 @@ static void merge(cJSON *target, const cJSON *patch) {
 /* Reports the settings and takes what was missed. 1: they have changed, 0: they have not, -1: an error. */
 static int sync_once(const char *url, const char *name) {
     char *report = cJSON_PrintUnformatted(settings), next[sizeof point] = "";
+    int is_refused = status == 3 || (status == 8 && !retry_after_ms); /* settings matter more than reports */
     sent = 5;
-    add(1, "fleet"), add(2, name), add(3, point), add(4, report);
+    add(1, "fleet"), add(2, name), add(3, point), add(4, is_refused ? "" : report);
     request[sent++] = 5 << 3, request[sent++] = 1; /* replace */
     free(report);
     if (!call(url)) return -1;

@@ -11,12 +11,15 @@ import holdfast
 SYNC_EVERY_S = 300
 endpoints, name = sys.argv[1:]
 settings, point, pause_s = {}, "", 1  # a real device keeps settings and point in one file
-
 while True:
     try:
         with holdfast.connect_blocking(endpoints, namespace="fleet") as client:
             while True:
-                changes = client.devices.sync(name, point, settings, replace=True)
+                try:
+                    changes = client.devices.sync(name, point, settings, replace=True)
+                except (holdfast.OutOfSpaceError, holdfast.InvalidError) as problem:
+                    print(problem, file=sys.stderr)
+                    changes = client.devices.sync(name, point)  # settings matter more than reports
                 settings, point, pause_s = changes.applied_to(settings), changes.point, 1
                 if changes:  # the next sync reports them
                     print(json.dumps(settings), flush=True)

@@ -81,7 +81,8 @@ class DelayedStream:
                 return
             self._waiting_bytes -= len(data)
             self._link.passed += len(data)
-            self.target.write(data)
+            if not self.target.is_closing():
+                self.target.write(data)
         if self._is_paused and self.source is not None and not self.source.is_closing():
             self._is_paused = False
             self.source.resume_reading()

@@ -51,7 +51,7 @@ class Document:
 
     def _foreign(self) -> HoldfastError:
         message = (
-            f"key {self.device!r} holds no device document: delete it, or use a namespace for devices alone"
+            f"key {self.device!r} holds no device document: give devices their own namespace, or use `del`"
         )
         return error(Reason.WRONG_TYPE, message, field="device")
 

@@ -11,11 +11,10 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._documents import patches, schema
-from holdfast._documents.document import SECTIONS, TRANSIT_MS, Document
+from holdfast._documents.document import HEARD_EVERY_MS, SECTIONS, Document
 from holdfast._protocol.argument_types import invalid
 from holdfast.errors import HoldfastError, Reason, RefusedError, error
 from holdfast.keys import KEY_BYTES_MAX
-from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 
@@ -78,6 +77,7 @@ def _check_revision(document: Document, names: list[str], expected: int | None) 
         message = (
             f"{'+'.join(names)} of {document.device!r} has revision {found}, not {expected}: read it again"
         )
+        message += ", and give the highest revision of these sections" * (len(names) > 1)
         raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=found)
 
 
@@ -169,14 +169,12 @@ async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetRespo
 
 async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
     while (document := await _read(store, request.device)).key_revision:
-        age_ms = store.now_ms - document.record.created_ms
-        if request.waited_ms and age_ms <= request.waited_ms + store.elapsed_ms + TRANSIT_MS:
-            message = "the document may have been created after the first attempt, so it stays: read it"
-            raise error(Reason.TOO_LATE, message, outcome=Outcome.UNKNOWN)
+        if request.created_ms not in (0, document.record.created_ms):
+            break
         _check_revision(document, ["desired"], _condition(request))
         if await _unless_changed(store, document, delete={"if_revision": document.key_revision}):
             return pb.DevicesDeleteResponse(deleted=True)
-    return pb.DevicesDeleteResponse(deleted=bool(request.waited_ms))
+    return pb.DevicesDeleteResponse()
 
 
 async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesListResponse:
@@ -206,7 +204,10 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
 
 def _matches(document: Document, request: pb.DevicesListRequest, labels: dict[str, str]) -> bool:
     return (
-        not (request.silent_ms and document.heard_ms > max(0, document.now_ms - request.silent_ms))
+        not (
+            request.silent_ms
+            and document.heard_ms > max(0, document.now_ms - request.silent_ms - HEARD_EVERY_MS)
+        )
         and (not labels or labels.items() <= document.values("labels").items())
         and (not request.differs or bool(document.delta()))
     )

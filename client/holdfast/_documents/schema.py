@@ -6,6 +6,7 @@ in linear time, and references may neither recur nor multiply the work.
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import lru_cache
 from typing import Any, Final, NoReturn
 from urllib.parse import unquote
@@ -15,6 +16,20 @@ from holdfast._protocol.argument_types import invalid
 
 EXPANDED_VALUES_MAX: Final = 40_000
 EXPANDED_LEVELS_MAX: Final = 128
+CHECK_STEPS_MAX, EXPLAIN_STEPS_MAX = 5_000_000, 20_000
+"""Values of the largest anyOf or oneOf, times those of the settings. Each takes about 0.1 s at worst."""
+_WITH_NAMES: Final = frozenset("properties patternProperties $defs definitions dependentSchemas".split())  # noqa: SIM905
+_WITH_SCHEMAS: Final = frozenset(
+    "allOf anyOf oneOf not if then else items prefixItems additionalItems unevaluatedItems contains"  # noqa: SIM905
+    " additionalProperties unevaluatedProperties propertyNames".split()
+)
+_KEYWORDS: Final = _WITH_NAMES.union(
+    _WITH_SCHEMAS,
+    "type enum const multipleOf maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength pattern"  # noqa: SIM905
+    " maxItems minItems uniqueItems maxContains minContains maxProperties minProperties required format"
+    " dependentRequired dependencies title description default deprecated readOnly writeOnly examples"
+    " contentEncoding contentMediaType contentSchema discriminator".split(),
+)
 
 
 def _refuse(uri: str) -> NoReturn:
@@ -22,26 +37,35 @@ def _refuse(uri: str) -> NoReturn:
 
 
 @lru_cache(maxsize=64)
-def compiled(text: str) -> Any:
-    """The validator. Raises INVALID."""
+def compiled(text: str) -> tuple[Any, int]:
+    """The validator, and the values in its largest anyOf or oneOf. Raises INVALID."""
     try:
         import jsonschema_rs  # only nodes are sure to have it
     except ImportError:
         raise invalid("schema", "needs a package here: pip install jsonschema-rs") from None
     schema = patches.parsed(patches.within_size(text, "schema"), "schema")
-    _check_references(schema)
+    widest = _check_references(schema)
+    _check_keywords(schema, ("schema",))
     try:
         return jsonschema_rs.validator_for(
             schema, retriever=_refuse, pattern_options=jsonschema_rs.RegexOptions(), validate_formats=True
-        )
+        ), widest
     except ValueError as problem:
         raise _explained("schema", problem) from None
 
 
 def check(text: str, desired: patches.Json) -> None:
     """Raises INVALID with the path of a bad setting."""
+    validator, widest = compiled(text)
+    steps = widest and widest * (patches.dumps(desired).count(",") + 1)
+    if steps > CHECK_STEPS_MAX:
+        raise invalid("desired", "has too many values for an anyOf or oneOf of the schema: use enum there")
+    if validator.is_valid(desired):
+        return
+    if steps > EXPLAIN_STEPS_MAX:
+        raise invalid("desired", "does not satisfy the schema, and has too many values to tell where")
     try:
-        compiled(text).validate(desired)
+        validator.validate(desired)
     except ValueError as problem:
         raise _explained("desired", problem, ", by the schema of the namespace") from None
 
@@ -57,19 +81,44 @@ def _explained(section: str, problem: Any, suffix: str = "") -> Exception:
     )
 
 
-def _check_references(schema: patches.Json) -> None:
-    waiting: list[tuple[Any, int]] = [(schema, 0)]
-    for value, level in waiting:
-        inner = [*value.values()] if isinstance(value, dict) else value if isinstance(value, list) else []
-        if isinstance(value, dict):
-            for word in ("$dynamicRef", "$recursiveRef", "$id"):
-                if isinstance(value.get(word), str) and (level or word != "$id"):
-                    raise invalid("schema", f"{word} is not supported inside it: use $ref and $defs")
-            if isinstance(value.get("$ref"), str):
-                inner.append(_target(schema, value["$ref"]))
-        waiting += [(item, level + 1) for item in inner]
+def _check_keywords(schema: Any, path: tuple[object, ...]) -> None:
+    """The standard ignores unknown ones, so a typo or a wrong file would silently accept everything."""
+    for at, each in enumerate(schema) if isinstance(schema, list) else ():
+        _check_keywords(each, (*path, at))
+    for word, inner in schema.items() if isinstance(schema, dict) else ():
+        if word not in _KEYWORDS and not word.startswith(("$", "x-")):
+            message = (
+                "is no keyword of JSON Schema: put settings under `properties`, and x- before your own words"
+            )
+            raise invalid(patches.where((*path, word)), message)
+        if word in _WITH_SCHEMAS:
+            _check_keywords(inner, (*path, word))
+        for name, each in inner.items() if word in _WITH_NAMES and isinstance(inner, dict) else ():
+            _check_keywords(each, (*path, word, name))
+
+
+def _check_references(schema: patches.Json) -> int:
+    """Returns the values in the largest anyOf or oneOf."""
+    waiting: list[tuple[Any, int, int]] = [(schema, 0, 0)]  # with its level, and the choice that it is in
+    for at, (value, level, outer) in enumerate(waiting, 1):
+        named = (
+            dict(value)
+            if isinstance(value, dict)
+            else dict(enumerate(value))
+            if isinstance(value, list)
+            else {}
+        )
+        for word in ("$dynamicRef", "$recursiveRef", "$id"):
+            if isinstance(named.get(word), str) and (level or word != "$id"):
+                raise invalid("schema", f"{word} is not supported inside it: use $ref and $defs")
+        if isinstance(named.get("$ref"), str):
+            named["$ref"] = _target(schema, named["$ref"])
+        waiting += [
+            (item, level + 1, outer or at * (name in ("anyOf", "oneOf"))) for name, item in named.items()
+        ]
         if level > EXPANDED_LEVELS_MAX or len(waiting) > EXPANDED_VALUES_MAX:
             raise invalid("schema", f"its $ref recur, or expand to more than {EXPANDED_VALUES_MAX} values")
+    return max(Counter(choice for _, _, choice in waiting if choice).values(), default=0)
 
 
 def _target(value: Any, reference: str) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from datetime import timedelta
@@ -164,7 +165,7 @@ class Devices:
             prefix: of their names.
             labels: that they have.
             differs: their delta is not empty.
-            silent_for: they were not heard for so many seconds, or never.
+            silent_for: they were not heard for so many seconds, or never. One may show 30 s late.
             timeout_s: for each page.
         """
         seconds = silent_for.total_seconds() if isinstance(silent_for, timedelta) else silent_for
@@ -191,7 +192,11 @@ class Devices:
     ) -> bool:
         """Deletes the document; False: there was none. if_revision: that of `desired`."""
         request = pb.DevicesDeleteRequest(device=text(device, "device"), if_revision=_revision(if_revision))
-        return bool((await self._call("Delete", request, timeout_s)).deleted)
+        limit_s, began = self._client._timeout(timeout_s), time.monotonic()
+        if (found := await self.get(device, timeout_s=limit_s)) is not None:
+            request.created_ms = found.created_ms  # an attempt that arrives late must spare its successor
+            await self._call("Delete", request, max(0.01, began + limit_s - time.monotonic()))
+        return found is not None
 
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
         """The JSON Schema of the namespace, if it has one."""

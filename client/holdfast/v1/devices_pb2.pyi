@@ -280,7 +280,7 @@ class DevicesListRequest(_message.Message):
     differs: _builtins.bool
     """The delta is not empty."""
     silent_ms: _builtins.int
-    """Not heard for at least so long, or never."""
+    """Not heard for at least so long, or never. A device may show 30 s late."""
     limit: _builtins.int
     """Of a page, 1..1000. 0: 100."""
     page: _builtins.bytes
@@ -470,24 +470,24 @@ class DevicesDeleteRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
     IF_REVISION_FIELD_NUMBER: _builtins.int
-    WAITED_MS_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     if_revision: _builtins.int
     """The revision that `desired` must have."""
-    waited_ms: _builtins.int
-    """As in Update. Such a repeat spares a document that was created meanwhile."""
+    created_ms: _builtins.int
+    """Only the document that was created then. This makes the call safe to repeat. 0: any."""
     def __init__(
         self,
         *,
         namespace: _builtins.str = ...,
         device: _builtins.str = ...,
         if_revision: _builtins.int | None = ...,
-        waited_ms: _builtins.int = ...,
+        created_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "device", b"device", "if_revision", b"if_revision", "namespace", b"namespace", "waited_ms", b"waited_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -501,7 +501,7 @@ class DevicesDeleteResponse(_message.Message):
 
     DELETED_FIELD_NUMBER: _builtins.int
     deleted: _builtins.bool
-    """False: there was none. Always true with `waited_ms`."""
+    """False: there was none."""
     def __init__(
         self,
         *,

@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"fleet/holdfast"
 	pb "fleet/holdfast/v1"
@@ -68,14 +70,19 @@ func main() {
 	must(err)
 	devices, name, pause := pb.NewDevicesClient(conn), os.Args[2], time.Second
 	settings, point := object{}, "" // a real device keeps these two in one file
-	for {
+	for isRefused := false; ; {
 		var trailer metadata.MD
 		report, _ := json.Marshal(settings)
+		if isRefused { // settings matter more than reports
+			report = nil
+		}
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		missed, err := devices.Sync(ctx, &pb.DevicesSyncRequest{
 			Namespace: "fleet", Device: name, Since: point, Reported: string(report), Replace: true,
 		}, grpc.Trailer(&trailer))
 		cancel()
+		code, told := status.Code(err), trailer.Get("holdfast-retry-after-ms")
+		isRefused = code == codes.InvalidArgument || code == codes.ResourceExhausted && len(told) == 0
 		if err == nil && missed.Patch != "" { // the next sync reports them
 			var patch object
 			decoder := json.NewDecoder(strings.NewReader(missed.Patch))
@@ -93,7 +100,7 @@ func main() {
 		if err != nil {
 			log.Print(err)
 			wait := time.Duration(rand.Int63n(int64(pause)))
-			if told := trailer.Get("holdfast-retry-after-ms"); len(told) > 0 {
+			if len(told) > 0 {
 				wait, _ = time.ParseDuration(told[0] + "ms")
 			}
 			time.Sleep(wait)

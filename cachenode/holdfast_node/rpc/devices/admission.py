@@ -12,9 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -28,7 +27,7 @@ first time left, others are about to expire inside gRPC, and a batch waits up to
 BATCH_S_MAX: Final = 0.1
 """A call that takes longer is waiting for its shard, and no longer holds up the next batch."""
 SLOW_MAX: Final = 256
-"""With so many such calls, all new ones are refused: their retries would take the whole node."""
+"""With so many such calls for one shard, its new ones are refused: their retries would fill the node."""
 WAITING_MAX: Final = 512
 """With thousands of open calls, a pass of the garbage collector takes long enough to cause an election."""
 RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
@@ -43,19 +42,23 @@ class Admission:
         self._now = now
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._working: set[asyncio.Future[None]] = set()
-        self._slow: set[asyncio.Future[None]] = set()
+        self._started: Counter[int] = Counter()  # calls that have not ended, by group
         self._timer: asyncio.TimerHandle | None = None  # None: idle
         self._call_s = 0.002  # a moving average over full batches
         self._arrived_at = self._urgent_at = self._booked_until = self._full_at = 0.0
         self._is_full = False
 
-    async def enter(self, timeout_s: float) -> Callable[[], None]:
-        """Waits for a batch. Returns the function to call when the work is done. Raises BUSY."""
+    async def enter(self, timeout_s: float, group: int = 0, *, books: bool = True) -> Callable[[], None]:
+        """Waits for a batch. Returns the function to call when the work is done, or waits for other calls.
+
+        Raises BUSY. books: with a time of its own; otherwise with a short one.
+        """
         self._arrived_at, patience_s = self._now(), timeout_s / 2
-        if len(self._waiting) > min(WAITING_MAX, patience_s / self._call_s) or len(self._slow) >= SLOW_MAX:
-            if timeout_s < URGENT_S:
+        room = min(WAITING_MAX, max(BATCH_MAX, patience_s / self._call_s))
+        if len(self._waiting) > room or self._started[group] >= SLOW_MAX:
+            if books and timeout_s < URGENT_S:
                 self._urgent_at = self._arrived_at
-            raise self._refusal()
+            raise self._refusal(books)
         turn = asyncio.get_running_loop().create_future()
         self._waiting.append(turn)
         if self._timer is None:
@@ -65,8 +68,16 @@ class Admission:
                 await turn
         except (TimeoutError, asyncio.CancelledError) as problem:
             self._leave(turn)
-            raise (self._refusal() if isinstance(problem, TimeoutError) else problem) from None
-        return partial(self._leave, turn)
+            raise (self._refusal(books) if isinstance(problem, TimeoutError) else problem) from None
+        self._started[group] += 1
+        left = [turn]
+
+        def leave() -> None:
+            if left:
+                self._started[group] -= 1
+                self._leave(left.pop())
+
+        return leave
 
     def _start(self) -> None:
         while self._waiting and len(self._working) < BATCH_MAX:
@@ -81,7 +92,6 @@ class Admission:
         self._timer = asyncio.get_running_loop().call_later(BATCH_S_MAX, self._end) if self._working else None
 
     def _leave(self, turn: asyncio.Future[None]) -> None:
-        self._slow.discard(turn)
         if turn in self._working:
             self._working.remove(turn)
             if not self._working:
@@ -90,10 +100,11 @@ class Admission:
     def _end(self) -> None:
         assert self._timer is not None, "a batch has one"
         self._timer.cancel()
-        self._slow |= self._working
         self._working.clear()
         if self._is_full:
-            self._call_s += ((self._now() - self._full_at) / BATCH_MAX - self._call_s) / 16
+            self._call_s += (
+                min(self._now() - self._full_at, 4 * BATCH_S_MAX) / BATCH_MAX - self._call_s
+            ) / 16
         self._collect(self._now())
 
     def _collect(self, began: float, seen: float = 0.0) -> None:
@@ -107,10 +118,12 @@ class Admission:
         else:
             self._start()
 
-    def _refusal(self) -> HoldfastError:
+    def _refusal(self, books: bool) -> HoldfastError:
         now, queue_s = self._now(), len(self._waiting) * self._call_s
         wait_s = max(self._booked_until - now, queue_s, RETURN_S_MIN) + self._call_s
-        if wait_s < RETURN_S_MAX:
+        if not books:
+            wait_s = random.uniform(1, 3)
+        elif wait_s < RETURN_S_MAX:
             self._booked_until = now + wait_s
         else:
             wait_s *= random.uniform(0.5, 1)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -24,7 +24,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.access.callers import Caller
 from holdfast_node.rpc.access.methods import recorded
-from holdfast_node.rpc.devices.admission import Admission
+from holdfast_node.rpc.devices.admission import WAITING_MAX, Admission
 from holdfast_node.rpc.devices.rights import authorize
 from holdfast_node.rpc.devices.signals import Signal, Signals
 from holdfast_node.rpc.devices.store import SCHEMA_VALID_S, ClusterStore, Shared
@@ -44,10 +44,11 @@ class DevicesService:
 
     def __init__(self, served: ServiceContext, core: NodeCore, forwarder: Forwarder) -> None:
         self._served, self._core = served, core
-        self._shared = Shared(served, Unary(served, PeerFrames(forwarder, served)), {})
+        self._shared = Shared(served, Unary(served, PeerFrames(forwarder, served)), {}, asyncio.Lock())
         self._signals = Signals(served, forwarder)
         # Two queues, so that a returning fleet does not hold up its operators.
         self._of_devices, self._of_others = Admission(served.now), Admission(served.now)
+        self._behind_locks = 0
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
@@ -98,9 +99,10 @@ class DevicesService:
             await asyncio.sleep(1.1 * SCHEMA_VALID_S)
             return response
         queue = self._of_devices if is_device or method == "Sync" else self._of_others
-        leave = await queue.enter(timeout_s)
+        leave = await queue.enter(timeout_s, self._group_of(request))
         try:
-            async with self._lock(request, leave) if method in methods.WRITES else nullcontext():
+            async with self._alone(store, request, leave) if method in methods.WRITES else nullcontext():
+                await store.make_way(request.ByteSize())
                 response = await methods.UNARY[method](store, request)
         finally:
             leave()
@@ -108,12 +110,28 @@ class DevicesService:
             response.document.ClearField("labels")
         return response
 
-    def _lock(self, request: Any, leave: Callable[[], None]) -> asyncio.Lock:
+    def _group_of(self, request: Any) -> int:
+        entry = self._served.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
+        return entry.group if entry else 0
+
+    @asynccontextmanager
+    async def _alone(
+        self, store: ClusterStore, request: Any, leave: Callable[[], None]
+    ) -> AsyncIterator[None]:
         """Saves conflicts between this node's calls for one device. Correctness does not need it."""
         lock = self._locks.setdefault((request.namespace, request.device), asyncio.Lock())
-        if lock.locked():
+        if must_wait := lock.locked():
             leave()  # one device must not hold up the next batch
-        return lock
+            if self._behind_locks >= WAITING_MAX:
+                raise error(
+                    Reason.BUSY, "too many calls write this device", retry_after_ms=random.randint(200, 1000)
+                )
+        self._behind_locks += must_wait
+        try:
+            async with store.holding(lock):
+                yield
+        finally:
+            self._behind_locks -= must_wait
 
     async def _watch(self, request: pb.DevicesWatchRequest, context: Any) -> None:
         await self._served.formed()
@@ -159,7 +177,7 @@ class DevicesService:
     async def _missed(self, caller: Caller, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
         while True:
             try:
-                leave = await self._of_devices.enter(TIMEOUT_S)
+                leave = await self._of_devices.enter(TIMEOUT_S, self._group_of(request), books=is_first)
                 break
             except BusyError as busy:
                 if is_first:

@@ -73,6 +73,8 @@ def check(notes: Iterable[Event]) -> CheckResult:
         for name in ("catch_ups", "deletions", "pushes")
         if not figures[name]
     ]
+    if figures["not_judged"] > figures["syncs"] + figures["pushes"] + figures["updates"]:
+        missing.append(Finding("too little", "most notes follow an update of unknown outcome"))
     return conclude("fleet", violations=violations, missing=missing, figures=dict(figures))
 
 
@@ -99,6 +101,7 @@ class _Device:
         reports = [
             (n.time_ns, n.value["report"]) for n in self._judged if n.f == CHANGES and n.value["report"]
         ]
+        known = {0, *(number for _, number in reports)}  # a report without an answer may arrive at any time
         for note in self._judged:
             seen = note.value
             if note.f == CHANGES:
@@ -106,7 +109,11 @@ class _Device:
             elif note.f == IDLE and seen["began_ns"] < (limit_ns := note.time_ns - STALL_S * 10**9):
                 if seen["revision"] < (due := self._ended_before(limit_ns)):
                     yield "stalled watch", f"{seen} lacks revision {due}"
-            elif note.f == READ and any(at < seen["began_ns"] and n > seen["report"] for at, n in reports):
+            elif (
+                note.f == READ
+                and seen["report"] in known
+                and any(at < seen["began_ns"] and n > seen["report"] for at, n in reports)
+            ):
                 yield "lost report", str(seen)
 
     def _of_changes(self, seen: dict[str, Any]) -> Iterator[tuple[str, str]]:

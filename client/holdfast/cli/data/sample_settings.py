@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import json
 import random
+import string
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import click
 
 from holdfast.cli.commands import verb
-from holdfast.cli.server.dev_layout import ALPHABET
+
+ALPHABET = string.digits + string.ascii_lowercase  # `holdfast dev --shards` spreads such keys evenly
 
 EXAMPLES = """
 # Load the settings of a thousand devices

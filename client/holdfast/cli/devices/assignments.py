@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,9 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
     if file is not None:
         if words:
             raise click.UsageError("give PATH=VALUE or --file, not both")
-        return of_file(file, section)
+        found = of_file(file, section)
+        is_shown = found.keys() >= {"device", "desired", "reported", "delta", "revisions"}  # by `-o json`
+        return found[section] if is_shown else found
     if len(words) == 1 and words[0].lstrip().startswith(("{", "[")):
         return _parsed(words[0], section)
     patch: patches.Json = {}
@@ -41,21 +44,37 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
         path, equals, text = word.partition("=")
         if not equals:
             raise click.UsageError(f"{word!r} is not PATH=VALUE, such as mode=eco or net/mtu=1400")
+        if any(name.isdecimal() for name in path_of(path)[1:]):
+            raise click.UsageError(
+                f"{path!r}: an array is set as a whole. If this is an object, give it as JSON"
+            )
         patches.put(patch, path_of(path), _value(patches.printable(path), text))
     return patch or None
 
 
 def _value(path: str, text: str) -> Any:
+    if text in {"True", "False", "None"}:
+        raise click.UsageError(f"{path}: write true, false or null, or '\"{text}\"' for text")
     is_number = _NUMBER.fullmatch(text)
     if not (is_number or text in {"true", "false", "null"} or text.startswith(("{", "[", '"'))):
         return text
     try:
-        value = json.loads(text)
+        json.loads(text)
     except (ValueError, RecursionError) as problem:
         raise click.UsageError(f"{path}: is not JSON ({problem}); put text in double quotes") from None
-    if is_number and str(value) != text:  # perhaps a version or a serial number
+    value = _parsed(f'{{"value":{text}}}', path)["value"]
+    if is_number and text not in {
+        str(value),
+        f"{Decimal(str(value)):f}",
+    }:  # perhaps a version or a serial number
         raise click.UsageError(f"{path}: {text} would become {value}: write that, or '\"{text}\"' for text")
-    return _parsed(f'{{"value":{text}}}', path)["value"]
+    return value
+
+
+def labels_of(pairs: tuple[tuple[str, str], ...]) -> dict[str, str]:
+    if len(dict(pairs)) < len(set(pairs)) or any(re.search(",[^,]+=", value) for _, value in pairs):
+        raise click.UsageError("give each label once, with a --label of its own")
+    return dict(pairs)
 
 
 def of_file(file: Path, section: str) -> patches.Json:

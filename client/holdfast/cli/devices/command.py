@@ -70,6 +70,12 @@ def _in_namespace(function: Any) -> Any:
     return cluster_options(namespace_option(click.pass_obj(function)))
 
 
+def _not_a_setting(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:
+    if "=" in name.rstrip("="):
+        raise click.BadParameter(f"{name!r} looks like a setting: name the device first")
+    return name
+
+
 def _patch_options(function: Function) -> Function:
     function = click.option("--replace", is_flag=True, help="Delete the other fields of each given section.")(
         function
@@ -77,7 +83,9 @@ def _patch_options(function: Function) -> Function:
     function = click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")(
         function
     )
-    return click.argument("device")(click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)(function))
+    return click.argument("device", callback=_not_a_setting)(
+        click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)(function)
+    )
 
 
 _if_revision = click.option(
@@ -164,7 +172,11 @@ def set_fields(
     patch = assignments.patch_of(words, file, "desired")
     if patch is None and not labels:
         raise click.UsageError("give PATH=VALUE, --file or --label")
-    given: Fields = {"labels": dict(labels) or None, "replace": replace, "if_revision": if_revision}
+    given: Fields = {
+        "labels": assignments.labels_of(labels) or None,
+        "replace": replace,
+        "if_revision": if_revision,
+    }
     revision = _ask(options, namespace, lambda devices: devices.update(device, patch, **given), writes=True)
     _done(options, device, revision, dict(labels) if patch is None else patch)
 
@@ -251,8 +263,7 @@ def list_devices(
     silent_for: float | None, limit: int | None, count: bool, namespace: str,
 ) -> None:  # fmt: skip
     """Lists devices. With -o json: one document a line."""
-    if len(dict(labels)) < len(set(labels)):
-        raise click.UsageError("a device must have all labels, so give each name once")
+    assignments.labels_of(labels)
     is_table, rows = not (count or options.is_json), []
 
     async def work(devices: Devices) -> int:

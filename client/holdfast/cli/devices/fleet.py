@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._session.unary import is_final
-from holdfast.devices import Changes, Devices
+from holdfast.devices import Changes, Device, Devices
 from holdfast.errors import BusyError, HoldfastError
 
 T = TypeVar("T")
@@ -139,10 +139,11 @@ class Fleet:
         async for found in self._service.list(self._plan.prefix):
             if (device := left.get(found.name)) is not None:
                 self.done += 1
-                is_overtaken = found.desired.point != device.point and (
-                    await self._service.sync(device.name, device.point)
-                )
-                if is_overtaken or (found.desired == device.settings and not found.delta):
+                latest: Device | None = found
+                if found.desired.point != device.point:  # somebody has just changed it
+                    await self._sync(device)
+                    latest = await self._service.get(device.name)
+                if latest and latest.desired == device.settings and not latest.delta:
                     del left[found.name]
         return sorted(left)
 

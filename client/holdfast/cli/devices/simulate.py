@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Callable
 from typing import Any
 
 import click
 
-from holdfast.cli.commands import CommandError, Function, Options, cluster_options, note, run, verb
+from holdfast.cli.commands import (
+    CommandError,
+    Function,
+    InterruptedCommandError,
+    Options,
+    cluster_options,
+    note,
+    run,
+    verb,
+)
 from holdfast.cli.data.client import open_client
 from holdfast.cli.devices import fleet
+from holdfast.cli.lazy import asyncio
 from holdfast.cli.output import print_json
 from holdfast.cli.parameters import SECONDS
 from holdfast.cli.placement import client as placement
@@ -68,7 +77,13 @@ def simulate_devices(options: Options, /, namespace: str, duration: float | None
     ends with wrong settings.
     """
     options.note_cluster()
-    figures, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration))
+    try:
+        figures, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration))
+    except InterruptedCommandError:
+        if duration is not None:
+            raise
+        note("stopped; with --duration, the devices are checked at the end")
+        return
     if options.is_json:
         print_json({**figures, "wrong": len(wrong)})
     else:

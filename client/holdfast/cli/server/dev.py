@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shlex
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import click
 
 from holdfast.cli.commands import CommandError, Options, note, output_option, run, verb
 from holdfast.cli.devices import fleet, simulate
+from holdfast.cli.lazy import asyncio
 from holdfast.cli.output import bytes_text, count_text, parse_bytes, print_json_line
 from holdfast.cli.server import dev_layout, dev_security, requirements, supervisor
 from holdfast.cli.server.dev_layout import RequestedShape, Shape

@@ -16,6 +16,7 @@ MODULES: Final = (
     "grpc_health",
     "grpc_reflection",
     "tornado",
+    "jsonschema_rs",
 )
 """The packages of the extra `server` without which a node cannot start."""
 

@@ -112,7 +112,7 @@ def test_list_filters_over_many_pages(client):
     ]
     client.advance(40_000)
     client.devices.sync("d200")
-    assert len(list(client.devices.list("d200", silent_for=35))) == 10
+    assert len(list(client.devices.list("d200", silent_for=5))) == 10
     with pytest.raises(holdfast.RefusedError, match="WRONG_TYPE"):
         client.devices.sync("d-plain")
 
@@ -150,7 +150,15 @@ DOUBLING = {"$defs": {"30": {}} | {str(n): {"allOf": [{"$ref": f"#/$defs/{n + 1}
 
 
 @pytest.mark.parametrize(
-    "rules", [{"type": "int"}, {"$ref": "#"}, {"$ref": "other.json"}, {"pattern": r"(a)\1"}, DOUBLING]
+    "rules",
+    [
+        {"type": "int"},
+        {"properties": {"a": {"maximun": 1}}},
+        {"$ref": "#"},
+        {"$ref": "other.json"},
+        {"pattern": r"(a)\1"},
+        DOUBLING,
+    ],
 )
 def test_a_schema_that_is_wrong_or_slow_is_refused(client, rules):
     """It would run on the event loop of every node."""
