@@ -18,7 +18,9 @@ from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
-MAGIC: Final = b"\xffD\x01"
+PLAIN, DEFLATED = b"\xffD\x01", b"\xffD\x02"
+DEFLATE_BYTES: Final = range(256, 4097)
+"""Such records are compressed: `reported` mostly repeats `desired`. Large ones must look large to a node."""
 SECTIONS: Final = ("desired", "reported", "labels")
 HEARD_EVERY_MS: Final = 30_000
 """A Sync that changes nothing is written only so often."""
@@ -26,6 +28,16 @@ RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
 TRANSIT_MS: Final = 1000
 """Added to `waited_ms`, for the way of the repeat."""
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
+
+
+def _unpacked(value: bytes) -> bytes:
+    data = value[len(PLAIN) :]
+    if value.startswith(DEFLATED):
+        unpacker = zlib.decompressobj(-12)
+        data = unpacker.decompress(data, DEFLATE_BYTES.stop)
+        if not unpacker.eof:
+            raise DecodeError
+    return data
 
 
 class Document:
@@ -39,12 +51,12 @@ class Document:
         """Raises WRONG_TYPE if the key has another kind of value."""
         self.device, self.key_revision, self.now_ms = device, key_revision, now_ms
         try:
-            self.record = DeviceRecord.FromString(value[len(MAGIC) :])
-        except DecodeError:
+            self.record = DeviceRecord.FromString(_unpacked(value))
+        except (DecodeError, zlib.error):
             raise self._foreign() from None
         if not key_revision:
             self.record.created_ms = now_ms
-        elif not value.startswith(MAGIC) or not self.record.created_ms:
+        elif not value.startswith((PLAIN, DEFLATED)) or not self.record.created_ms:
             raise self._foreign()
         self._age_ms = now_ms - self.record.created_ms
         self.written_as(key_revision)
@@ -72,7 +84,11 @@ class Document:
         receipts = self.record.receipts
         while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self._age_ms - RECEIPT_MS):
             del receipts[0]
-        return MAGIC + self.record.SerializeToString()
+        data = self.record.SerializeToString()
+        if len(data) not in DEFLATE_BYTES:
+            return PLAIN + data
+        packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work
+        return DEFLATED + packer.compress(data) + packer.flush()
 
     # ---- sections ----
 

@@ -191,9 +191,9 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
             if len(response.documents) >= (request.limit or PAGE_DEFAULT) or size >= PAGE_BYTES:
                 response.next = store.place_of(item.key)
                 return response
-            size += len(item.value)
             with suppress(RefusedError, UnicodeDecodeError):  # another kind of key
                 document = Document(item.key.decode(), item.value, item.revision, store.now_ms)
+                size += document.record.ByteSize()
                 if _matches(document, request, labels):
                     response.documents.append(document.message(with_fields=False))
         response.next = page.next

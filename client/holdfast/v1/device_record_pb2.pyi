@@ -20,9 +20,9 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class DeviceRecord(_message.Message):
-    """The value of the key that is the device's name, after the bytes FF 44 01. Fields that a writer does not know are
-    kept. A revision of 0 stands for that of the key, which is not known before the write. Times other than
-    `created_ms` count from it.
+    """The value of the key that is the device's name: after the bytes FF 44 01, or after FF 44 02 as raw deflate. Fields that
+    a writer does not know are kept. A revision of 0 stands for that of the key, which is not known before the write.
+    Times other than `created_ms` count from it.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
