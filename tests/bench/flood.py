@@ -33,6 +33,8 @@ from tests.bench.frame_stream import FrameStream
 from tests.bench.generator import say, settle, wait_for_start
 from tests.bench.load import KEYS, STRIDE, VALUE_BYTES
 
+AS_COLUMNS = "FLOOD_SINGLE_PUTS" not in os.environ
+"""As the SDK sends puts. Single ones cost more to refuse."""
 STREAMS = 16
 CLOSED_FRAMES = 4
 """Frames in flight on all streams, without a rate: enough that the node never waits."""
@@ -74,7 +76,7 @@ class Stream:
         self._due: list[float] = []  # for each frame
         self._left: list[int] = []  # for each frame: operations without an answer
         self._oldest = 0  # the first frame with operations left
-        self._kind = wire.plain_put(b"v" * VALUE_BYTES)
+        self._kind = b"v" * VALUE_BYTES, 0
         self._place = random.randrange(KEYS)
         self.in_flight = 0
         self.unsent = 0
@@ -88,11 +90,15 @@ class Stream:
         first = len(self._due) * FRAME_OPERATIONS_MAX + 1
         self._due.append(due)
         self._left.append(FRAME_OPERATIONS_MAX)
-        not_after = wire.not_after(int(time.time() * 1000) + self._asked.timeout_ms)
-        parts = []
-        for sequence in range(first, first + FRAME_OPERATIONS_MAX):
-            self._place = (self._place + STRIDE) % KEYS
-            parts.append(wire.operation(sequence, b"device/%012d" % self._place, not_after, self._kind))
+        not_after = int(time.time() * 1000) + self._asked.timeout_ms
+        sequences = range(first, first + FRAME_OPERATIONS_MAX)
+        keys = [b"device/%012d" % ((self._place + n * STRIDE) % KEYS) for n in sequences]
+        if AS_COLUMNS:
+            kind = wire.put_many(keys, [self._kind] * len(keys), sequences, [not_after] * len(keys))
+            parts = [wire.operation(first, b"", b"", kind)]
+        else:
+            tail, kind = wire.not_after(not_after), wire.encoded(self._kind)
+            parts = [wire.operation(n, key, tail, kind) for n, key in zip(sequences, keys, strict=True)]
         answered_below = self._oldest * FRAME_OPERATIONS_MAX + 1
         self.frames.send(wire.frame(DEFAULT_NAMESPACE, parts, b"", answered_below, self._asked.timeout_ms))
         self.in_flight += FRAME_OPERATIONS_MAX
@@ -101,12 +107,14 @@ class Stream:
         answered, results = self._answered, answers.results
         frame = (results[0].sequence - 1) // FRAME_OPERATIONS_MAX
         after = now - self._due[frame]
-        self._left[frame] -= len(results)
-        failed = [result.error.reason for result in results if result.HasField("error")]
-        answered.good += len(results) - len(failed)
-        answered.reasons.update(Reason(reason).name for reason in failed)
+        rows = FRAME_OPERATIONS_MAX if AS_COLUMNS else 1
+        self._left[frame] -= rows * len(results)
+        failed = [result.error.reason for result in results if result.HasField("error")] * rows
+        failed += [problem.reason for problem in results[0].many.errors]
+        answered.good += rows * len(results) - len(failed)
+        answered.reasons.update({Reason(reason).name: count for reason, count in Counter(failed).items()})
         (answered.refused_after if failed else answered.took).append(after)
-        self.in_flight -= len(results)
+        self.in_flight -= rows * len(results)
         while self._oldest < len(self._left) and not self._left[self._oldest]:
             self._oldest += 1
         self.finished.set()

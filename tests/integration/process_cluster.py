@@ -125,7 +125,9 @@ class NodeProcess:
         wanted = request.DIGESTS_INCLUDED if digests else request.DIGESTS_OMITTED
         with self.channel() as channel:
             stub = placement_pb2_grpc.PlacementStub(channel)
-            answer: placement_pb2.ListReplicasResponse = stub.ListReplicas(request(digests=wanted), timeout=5)
+            answer: placement_pb2.ListReplicasResponse = stub.ListReplicas(
+                request(digests=wanted), timeout=60 if digests else 5
+            )
             return answer
 
     def ask(self, path: str, token: str = "") -> tuple[int, str]:

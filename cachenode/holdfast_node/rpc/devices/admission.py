@@ -19,11 +19,13 @@ from typing import Final
 from holdfast.errors import HoldfastError, Reason, error
 
 BATCH_MAX: Final = 32
-QUIET_S, COLLECT_S_MAX = 0.002, 0.03
-"""A batch starts when no call has arrived for the first time, or after the second."""
-URGENT_S, REFUSE_S_MAX = 15.0, 0.4
-"""A refusal costs half as much as a Sync, so serving comes first. But when refused calls have less than the
-first time left, others are about to expire inside gRPC, and a batch waits up to the second for them."""
+QUIET_S: Final = 0.002
+"""A batch starts when no call has arrived for so long."""
+COLLECT_S_MAX: Final = 0.03
+URGENT_S: Final = 15.0
+"""When a refused call has less time left than this, others are about to expire inside gRPC."""
+REFUSE_S_MAX: Final = 0.4
+"""Only then does a batch wait so long for them, because a refusal costs half as much as a Sync."""
 BATCH_S_MAX: Final = 0.1
 """A call that takes longer is waiting for its shard, and no longer holds up the next batch."""
 SLOW_MAX: Final = 256
@@ -102,9 +104,8 @@ class Admission:
         self._timer.cancel()
         self._working.clear()
         if self._is_full:
-            self._call_s += (
-                min(self._now() - self._full_at, 4 * BATCH_S_MAX) / BATCH_MAX - self._call_s
-            ) / 16
+            took_s = min(self._now() - self._full_at, 4 * BATCH_S_MAX)  # more was a pause of the process
+            self._call_s += (took_s / BATCH_MAX - self._call_s) / 16
         self._collect(self._now())
 
     def _collect(self, began: float, seen: float = 0.0) -> None:
