@@ -44,7 +44,8 @@ def cluster(tmp_path: Path) -> Iterator[StoredCluster]:
     with alone_on_the_ports():
         found = StoredCluster(tmp_path)
         with tarfile.open(STORED / f"{RELEASE}.tar.xz") as archive:
-            archive.extractall(tmp_path, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
+            archive.extractall(tmp_path)
         try:
             yield found
         finally:

@@ -44,7 +44,8 @@ def cluster(record: Found, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     with alone_on_the_ports():
         found = StoredCluster(home)
         with tarfile.open(STORED / f"{record['release']}.tar.xz") as archive:
-            archive.extractall(home, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
+            archive.extractall(home)
         try:
             found.start()
             yield found
