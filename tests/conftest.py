@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import os
 
+from holdfast._process import fork_guard
 from hypothesis import HealthCheck, settings
 
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
+# Before any test uses gRPC without the SDK: gRPC's fork handlers crash some children, such as PostgreSQL's.
+fork_guard.start_grpc()
 
 settings.register_profile(
     "default", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
