@@ -116,7 +116,7 @@ def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
         client.put("before", "the upgrade")
         token = client.token
     restart(one, today)  # the placement leader still runs the release
-    assert [node["program_level"] for node in command.json("cluster", "upgrade")["nodes"]][:2] == [2, 0]
+    assert [node["program_level"] for node in command.json("cluster", "upgrade")["nodes"]][:2] == [3, 0]
     assert "does not know level 3" in refusal()
 
     for node in list(cluster.nodes.values())[1:]:
