@@ -162,7 +162,8 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # gr
         """The present status."""
         status = self._statuses.get(request.service)
         if status is None:
-            await context.abort(grpc.StatusCode.NOT_FOUND, f"no service {request.service!r:.200} here")
+            context.set_code(grpc.StatusCode.NOT_FOUND)  # not `abort`: see rpc/interceptors.py
+            context.set_details(f"no service {request.service!r:.200} here")
         return health_pb2.HealthCheckResponse(status=status)
 
     async def Watch(self, request: Any, context: Any) -> None:  # noqa: N802 - the protocol's name

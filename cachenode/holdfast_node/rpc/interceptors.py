@@ -4,6 +4,9 @@ Handlers raise HoldfastError for expected failures. Any other exception is a def
 stack and answered with INTERNAL and an unknown outcome, because the handler may have done part of its work.
 
 The requests of all services are parsed here: gRPC would answer damaged bytes with UNKNOWN and log a stack.
+
+A call keeps the exception of `context.abort`, which keeps the frames that it passed. So these frames drop the
+call. Otherwise each refused call would wait for the garbage collector, and a flood would cause long pauses.
 """
 
 from __future__ import annotations
@@ -139,7 +142,10 @@ class Guard(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]  # generic in
                 and requests.refuses_repeats(request)
             ):
                 trailers += NO_REPEAT
-            return await context.abort(code, errors.message_of(failure), trailers)
+            try:
+                return await context.abort(code, errors.message_of(failure), trailers)
+            finally:
+                del context, failure
 
         return guarded
 
@@ -166,14 +172,21 @@ async def _ending_with_status(serve: Handler, parse: Parser, received: Any, cont
         return await serve((_parsed(parse, data) async for data in received), context)
     except HoldfastError as problem:
         code = errors.code_of(problem)
-        await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))
+        status = code, errors.message_of(problem), errors.trailers(problem, code)
+    try:
+        await context.abort(*status)
+    finally:
+        del context, received
 
 
-async def _unknown(method: str, _: Any, context: Any) -> None:
+async def _unknown(method: str, received: Any, context: Any) -> None:
     """Answers a call to a method that this version does not have."""
     message = (
         f"holdfast.v1 has no method {method} on this port; server reflection lists those of the main one"
     )
     problem = error(Reason.INVALID, message, field="method")
     code = grpc.StatusCode.UNIMPLEMENTED
-    await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))
+    try:
+        await context.abort(code, errors.message_of(problem), errors.trailers(problem, code))
+    finally:
+        del context, received

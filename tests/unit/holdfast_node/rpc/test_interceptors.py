@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import logging
 from types import SimpleNamespace
@@ -153,3 +154,18 @@ def test_a_write_whose_repeat_would_be_refused_is_not_repeated() -> None:
     problem = error_of(caught.value)
     assert (problem.reason, problem.outcome) == (Reason.NO_QUORUM, Outcome.REFUSED)
     assert named.revision == 1
+
+
+@pytest.mark.parametrize("method", ["Put", "Unknown"])
+def test_a_refused_call_is_freed_without_the_garbage_collector(method):
+    """It holds the request and gRPC's buffers."""
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        with pytest.raises(grpc.RpcError):
+            call(Traffic(), error(Reason.BUSY, "later"), method=method)
+        gc.collect()
+        assert not [each for each in gc.garbage if type(each) is grpc.aio.AbortError]
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
