@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import holdfast
 import pytest
+from holdfast._blocking.own_thread import OwnThread
 from holdfast._network.direct import OPENING, framed
 from holdfast._protocol import wire
 from holdfast.errors import ConditionFailedError, PermissionDeniedError, SomeFailedError, UnauthenticatedError
@@ -252,3 +253,21 @@ for direct in True, False:
 def test_a_signal_handler_may_write_during_a_write(cluster):
     """Neither fails, and nothing hangs."""
     subprocess.run([sys.executable, "-c", SIGNALLED, cluster.endpoints], check=True, timeout=100)
+
+
+def test_a_write_that_close_has_refused_is_not_sent(cluster, client, monkeypatch):
+    """Another thread closes the session while this one opens its connection."""
+    line_to = OwnThread._line_to
+
+    def closing(self, stream, call):
+        line = line_to(self, stream, call)
+        self._thread.run(self._session.close())
+        return line
+
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as closed:
+        eventually(lambda: closed.get("refused").served.path == "direct", "the direct path")
+        monkeypatch.setattr(OwnThread, "_line_to", closing)
+        with pytest.raises(holdfast.RefusedError):
+            closed.put("refused", "landed")
+        monkeypatch.undo()
+    assert not client.get("refused")

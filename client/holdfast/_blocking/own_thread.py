@@ -140,8 +140,7 @@ class OwnThread:
         line, answers, failure, is_over = None, None, None, True
         try:
             line = self._line_to(stream, call)
-            if line is not None:
-                call.frame = Frame(1, call.started)
+            if line is not None and self._begin_sending(call):
                 timeout_ms = max(1, int(1000 * (call.deadline - time.monotonic())))
                 answers, is_over = line.exchange(
                     wire.frame(call.namespace, (call.encode(),), *header, timeout_ms), call
@@ -168,6 +167,13 @@ class OwnThread:
             if call.done():
                 call.exception()  # or asyncio would log it
             raise closed.under(call.final_outcome(closed)) from None
+
+    def _begin_sending(self, call: Call) -> bool:
+        """False: `close` in another thread has already ended the call as refused."""
+        with self._thread.turn:
+            if not call.done():
+                call.frame = Frame(1, call.started)
+        return call.frame is not None
 
     async def _continued(
         self, call: Call, stream: NodeStream, answers: Any, failure: HoldfastError | None

@@ -3,8 +3,8 @@
 Invariants:
 
 - Operations that are due together are sent together, in the order in which they were submitted.
-- Writes to a key keep their order, also when a leader or shard changes. While a write is being retried, later
-  writes to its key either take the same way with it, or wait for its outcome.
+- A write that begins while another write to its key is being retried waits for that one's outcome. Writes
+  that were sent before the failure was known can overtake it.
 
 `retry.py` decides how long an operation waits, `session.py` where it is sent afterwards.
 """
