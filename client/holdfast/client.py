@@ -449,15 +449,18 @@ class Client(BulkOperations):
         """Closes the client and its watches. May be called more than once.
 
         Operations in progress fail: writes that were already sent with UnknownOutcomeError, all others as
-        refused.
+        refused. Only the writes of a `patterns.Cached` get up to `timeout_s` to finish.
         """
         if self._home.is_closed:
             return
-        if not self._home.is_inherited:  # in a forked process the connections belong to the parent
+        if is_ours := not self._home.is_inherited:  # in a forked process the connections are the parent's
             self._home.check()
-            self._home.close()
-        self._watches.close()
-        await self._backend.close()
+        try:
+            if is_ours:
+                await self._home.close_when_finished(self.timeout_s)
+        finally:
+            self._watches.close()
+            await self._backend.close()
 
     async def __aenter__(self) -> Self:
         return self

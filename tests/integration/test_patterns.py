@@ -12,6 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import holdfast
 import pytest
 import sqlalchemy as sql
+from click.testing import CliRunner
+from holdfast.cli.app import root
 from holdfast.patterns import (
     BlockingCached,
     BlockingLock,
@@ -122,7 +124,7 @@ def test_locks_and_limits_are_exact_while_the_leader_is_killed(cluster, client):
 
 def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client, url, tmp_path):
     """`Cached` takes the rows as fresh."""
-    client.put("d/299", '"newer"')
+    client.put("d/299", '"newer"', ttl=600)
     query, state = "SELECT id, name || ':a 5%' AS name FROM devices;", tmp_path / "state"
     words = ["warm", "--database", url, "--query", query, "--prefix", "d/", "--ttl", "10m", "--state", state]
     words = [sys.executable, "-m", "holdfast.cli", *words, "--endpoints", cluster.endpoints, "-o", "json"]
@@ -171,11 +173,27 @@ def test_no_invalidation_is_lost_under_faults(tmp_path):
     )
 
 
-def test_bounded_reads_see_the_own_invalidation(client):
-    """Also without a near cache, when a follower answers."""
+@pytest.mark.parametrize("near", [None, holdfast.NearCache(), holdfast.NearCache(prefixes=["own/"])], ids=str)
+def test_bounded_reads_see_the_own_invalidation(cluster, near):
+    """Also when a follower answers, because no near cache has the prefix."""
     table = {}
-    rows = BlockingCached(client, prefix="own/", load=table.get, ttl=600, bound_ms=5000)
-    for number in range(100):
-        with rows.writing(1):
-            table[1] = number
-        assert rows.get(1) == number
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30, near_cache=near) as client:
+        rows = BlockingCached(client, prefix="own/", load=table.get, ttl=600, bound_ms=5000)
+        for number in range(100):
+            with rows.writing(1):
+                table[1] = number
+            assert rows.get(1) == number
+
+
+def test_warming_does_not_guess_what_text_means(cluster, client, tmp_path):
+    """To the JSON serializer, the text 1e3 would be a number. NULL is no value."""
+    fill(url := f"sqlite:///{tmp_path}/db", 2)
+    query = "SELECT id, CASE id WHEN 0 THEN '1e3' END AS value FROM devices"
+    line = f'warm --database {url} --query "{query}" --ttl 1h'
+    assert "--serializer" in command(cluster, line, 1)["error"]
+    for serializer, value in (("json", b'"1e3"'), ("text", b"1e3")):
+        words = f"{line} --prefix {serializer} --serializer {serializer} --endpoints {cluster.endpoints}"
+        assert "is NULL" in CliRunner().invoke(root, words).stderr
+        assert [(item.key, item.value) for item in client.scan(prefix=serializer)] == [
+            (f"{serializer}0".encode(), value)
+        ]

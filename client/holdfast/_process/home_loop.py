@@ -11,13 +11,18 @@ Frequent callers compare the loops themselves and call `check` only if they diff
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from asyncio import AbstractEventLoop
 from asyncio import _get_running_loop as running_loop
+from typing import Any
 
 from holdfast._process import fork_guard
 from holdfast.errors import ClientUnusableError, Reason
 
 __all__ = ["CLOSED", "HomeLoop", "running_loop"]
+
+log = logging.getLogger("holdfast")
 
 CLOSED = "the client is closed: create a new one"
 _INSTEAD = "connect in each event loop, or share one client made by holdfast.connect_blocking"
@@ -31,7 +36,7 @@ class HomeLoop:
             to the first loop that uses it.
     """
 
-    __slots__ = ("_is_closed", "_may_move", "_process", "loop")
+    __slots__ = ("_is_closed", "_may_move", "_process", "_unfinished", "loop")
 
     def __init__(self, *, may_move: bool = False) -> None:
         """may_move: another loop may take over when the first one no longer runs."""
@@ -39,6 +44,7 @@ class HomeLoop:
         self._may_move = may_move
         self._is_closed = False
         self._process = fork_guard.OwnerProcess()
+        self._unfinished: dict[asyncio.Task[Any], str] = {}
 
     @property
     def is_closed(self) -> bool:
@@ -49,6 +55,22 @@ class HomeLoop:
     def is_inherited(self) -> bool:
         """Whether this process was forked since the object was created."""
         return self._process.is_inherited
+
+    def finish_before_close(self, task: asyncio.Task[Any], otherwise: str) -> None:
+        """Lets `close_when_finished` wait for the task. otherwise: what is lost if it does not end."""
+        self._unfinished[task] = otherwise
+        task.add_done_callback(self._unfinished.pop)
+
+    async def close_when_finished(self, timeout_s: float) -> None:
+        """Waits for those tasks, logs the ones that are left, and closes."""
+        try:
+            if self._unfinished:
+                await asyncio.wait(self._unfinished, timeout=timeout_s)
+        finally:
+            self.close()
+            for task, loss in self._unfinished.items():
+                if not task.done():
+                    log.warning("the client is closed: %s", loss)
 
     def close(self) -> None:
         """Refuses all later calls."""

@@ -98,6 +98,10 @@ def real(given: object, field: str) -> float:
 
 def _as_number(kind: str, given: object) -> str:
     if isinstance(given, str | bytes | float):
+        try:
+            float(given)
+        except ValueError:  # such as "1m"
+            return ""
         shown = repr(given)
         return f"{kind}({shown if len(shown) <= SHOWN_MAX else '...'})"
     return ""

@@ -10,7 +10,7 @@ from typing import Any, Generic, Unpack
 from holdfast._protocol.argument_types import wrong_type
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
-from holdfast.errors import HoldfastError
+from holdfast.errors import ClientUnusableError, HoldfastError
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed
 from holdfast.patterns._cached import Cached, Fetched, K, Options, V
 from holdfast.patterns._errors import noted_on
@@ -63,7 +63,7 @@ class BlockingCached(Generic[K, V]):
             except HoldfastError as problem:
                 cached._loads.failed(problem)
             else:
-                if not cached._needs_refresh(key, found) and (fetched := cached._decoded(key, found)):
+                if (fetched := cached._decoded(key, found)) and not cached._needs_refresh(key, found):
                     return cached._counted(fetched)
         return self._run(cached._fetch(key, call))
 
@@ -115,13 +115,25 @@ class BlockingSemaphore:
     @contextlib.contextmanager
     def hold(self, *, wait: Seconds = 30) -> Iterator[Lease]:
         """See `Semaphore.hold`. A thread cannot be cancelled: call `lease.check()` between its steps."""
-        lease = self._client._thread.run(self._semaphore._acquire(wait))
+        taken: list[Lease] = []  # not a result, which Ctrl-C could drop while the lease is renewed for ever
+
+        async def acquire() -> None:
+            taken.append(await self._semaphore._acquire(wait))
+
+        async def release() -> bool:
+            return not taken or await taken[0]._release()
+
+        was_held = False
         try:
-            yield lease
+            self._client._thread.run(acquire())
+            yield taken[0]
         finally:
-            was_held = self._client._thread.run(lease._release())
+            for lease in taken:
+                was_held, lease._is_given_up = lease.is_held, True
+            with contextlib.suppress(ClientUnusableError):
+                was_held &= self._client._thread.run(release())
         if not was_held:
-            lease.check()
+            taken[0].check()
 
 
 class BlockingLock(BlockingSemaphore):

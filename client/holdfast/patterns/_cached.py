@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import logging
 import random
 from collections import Counter, OrderedDict
@@ -52,7 +53,7 @@ class Fetched(NamedTuple, Generic[V]):
         value: None if the loader has found nothing.
         source: "memory" (the near cache), "cluster" or "loader".
         age_s: since it was stored.
-        stale: it is older than its `ttl`.
+        stale: it is older than its `ttl`, or was stored without one and so has no known age.
     """
 
     value: V | None
@@ -74,6 +75,21 @@ class Options(TypedDict, total=False):
     concurrency: int
     breaker_failures: int
     breaker_pause: Seconds
+    passes: tuple[type[Exception], ...]
+
+
+def _check_types(load: object, store: object, serializer: object, passes: object) -> None:
+    for field, function in (("load", load), ("store", store)):
+        if not callable(function):
+            raise wrong_type(field, "a function", function)
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise invalid(field, "has a `yield`, so calling it would not run it")
+    if not all(callable(getattr(serializer, name, None)) for name in Serializer._fields):
+        raise wrong_type("serializer", "JSON, TEXT, BYTES or Serializer(dumps, loads)", serializer)
+    if not (
+        isinstance(passes, tuple) and all(isinstance(e, type) and issubclass(e, Exception) for e in passes)
+    ):
+        raise wrong_type("passes", "a tuple of exception classes, such as (KeyError,)", passes)
 
 
 class Cached(Generic[K, V]):
@@ -97,6 +113,8 @@ class Cached(Generic[K, V]):
         concurrency: calls of `load` and `store` at a time, in this process.
         breaker_failures: after so many failures in a row, `load` is only probed...
         breaker_pause: ...once in this time.
+        passes: exceptions of `load` that are answers, such as NotFound. Callers get them unchanged. They are
+            no failures for the breaker, and are not cached.
 
     Attributes:
         counts: of answers by source, and of "stale", "loads" and "failures".
@@ -120,13 +138,10 @@ class Cached(Generic[K, V]):
         concurrency: int = 10,
         breaker_failures: int = 5,
         breaker_pause: Seconds = 5,
+        passes: tuple[type[Exception], ...] = (),
     ) -> None:
         self._client = checked_client(client, "Cached")
-        for field, function in (("load", load), ("store", load if store is None else store)):
-            if not callable(function):
-                raise wrong_type(field, "a function", function)
-        if not all(callable(getattr(serializer, name, None)) for name in Serializer._fields):
-            raise wrong_type("serializer", "JSON, TEXT, BYTES or Serializer(dumps, loads)", serializer)
+        _check_types(load, load if store is None else store, serializer, passes)
         for field, share in (("refresh_ahead", refresh_ahead), ("jitter", jitter)):
             if not 0 <= real(share, field) < 1:
                 raise invalid(field, f"is a share of ttl, from 0 to below 1, not {share}")
@@ -149,6 +164,7 @@ class Cached(Generic[K, V]):
             duration_ms(load_timeout, "load_timeout"),
             count(breaker_failures, "breaker_failures", 10_000),
             duration_ms(breaker_pause, "breaker_pause"),
+            passes,
         )
         self._loads = Loads(client, self._source)
         self._fills: dict[bytes, asyncio.Task[Filled]] = {}
@@ -194,9 +210,11 @@ class Cached(Generic[K, V]):
     ) -> Fetched[V]:
         self._client._home.check()
         began = next(self._loads.moments)
-        found: Reading | bytes | None
+        found: Reading | bytes | Exception | None
         found = seen = await self._loads.read(key, self._bound_of(key))
         while not isinstance(found, bytes):
+            if isinstance(found, Exception):
+                raise found
             if found is not None and (fetched := self._decoded(key, found)) is not None:
                 if self._needs_refresh(key, found):
                     self._refreshes.add(key)
@@ -204,7 +222,7 @@ class Cached(Generic[K, V]):
                 return self._counted(fetched)
             async with turns or contextlib.nullcontext():
                 if key not in self._fills or self._fills[key].done():
-                    self._fills[key] = self._spawn(self._fill(key, call))
+                    self._fills[key] = self._spawn(self._fill(key, call, found))
                 filled = await asyncio.shield(self._fills[key])
             # A load that began before this call may lack a write that has ended since.
             is_current = filled.moment > began or (seen is not None and seen.revision == filled.mark)
@@ -230,7 +248,7 @@ class Cached(Generic[K, V]):
         except Exception:  # noqa: BLE001 - a serializer may raise anything
             return None
         age_s = max(0, self._lifetime_ms(key, found.value) - found.ttl_ms) / 1000 if found.ttl_ms else 0.0
-        is_stale = found.value != ABSENT and 0 < found.ttl_ms <= self._stale_ms
+        is_stale = found.value != ABSENT and found.ttl_ms <= self._stale_ms
         return Fetched(value, "memory" if found.served.path == "memory" else "cluster", age_s, is_stale)
 
     def _lifetime_ms(self, key: bytes, data: bytes) -> int:
@@ -240,25 +258,27 @@ class Cached(Generic[K, V]):
 
     # ---- loading ----
 
-    async def _fill(self, key: bytes, call: Callable[[], Any]) -> Filled:
+    async def _fill(self, key: bytes, call: Callable[[], Any], missed: Reading | None) -> Filled:
         try:
             load = partial(self._loaded, key, call)
-            return await self._loads.fill(key, load, lambda found: self._decoded(key, found) is not None)
+            return await self._loads.fill(
+                key, load, lambda found: self._decoded(key, found) is not None, missed
+            )
         finally:
             del self._fills[key]
 
-    async def _loaded(self, key: bytes, call: Callable[[], Any]) -> tuple[bytes, int]:
+    async def _loaded(self, key: bytes, call: Callable[[], Any]) -> tuple[bytes | Exception, int]:
         try:
-            data = stored(self._serializer, await self._source.load(key, call), key)
+            data = await self._source.load(key, call, lambda value: stored(self._serializer, value, key))
         except LoadError:
             self.counts["failures"] += 1
             raise
         self.counts["loads"] += 1
-        return data, self._lifetime_ms(key, data)
+        return data, self._lifetime_ms(key, data) if isinstance(data, bytes) else 0
 
     def _needs_refresh(self, key: bytes, found: Reading) -> bool:
         return (
-            0 < found.ttl_ms <= self._stale_ms + self._ahead * jittered(self._ttl_ms, key, self._jitter)
+            found.ttl_ms <= self._stale_ms + self._ahead * jittered(self._ttl_ms, key, self._jitter)
             and found.value != ABSENT
             and key not in self._refreshes
             and len(self._refreshes) < REFRESHES_MAX
@@ -307,6 +327,7 @@ class Cached(Generic[K, V]):
         has_stored = asyncio.Event()
 
         async def through() -> None:
+            source.lend_slot()
             async with self.writing(key):
                 try:
                     await source.threads.call(partial(store, key, value), source.slots.release)
@@ -318,8 +339,15 @@ class Cached(Generic[K, V]):
         try:
             async with asyncio.timeout(source.timeout_s):
                 await source.slots.acquire()
-            # A store that is late is not cancelled: it may still commit, and must be followed by its delete.
-            task = self._spawn(through())
+        except TimeoutError:
+            message = f"the store of {name!r} was not called: it waited {source.timeout_s:g} s for others"
+            raise StoreError(f"{message}, see `concurrency`") from None
+        # A store that is late is not cancelled: it may still commit, and must be followed by its delete.
+        task = self._spawn(through())
+        self._client._home.finish_before_close(
+            task, f"{name!r} may stay outdated, as its store has not ended"
+        )
+        try:
             await asyncio.wait_for(has_stored.wait(), source.timeout_s)
         except TimeoutError:
             raise StoreError(f"the store of {name!r} took more than {source.timeout_s:g} s") from None
@@ -327,7 +355,10 @@ class Cached(Generic[K, V]):
 
     @contextlib.asynccontextmanager
     async def writing(self, *keys: K) -> AsyncIterator[None]:
-        """Invalidates the keys at the end of the block, which must commit. Also if it raises: it may have."""
+        """Invalidates the keys at the end of the block, which must commit. Also if it raises: it may have.
+
+        A thread that outlasts a cancelled block may commit after that. For threads, use `write`.
+        """
         self._client._home.check()
         for key in keys:
             full_key(self._prefix, key)
@@ -358,13 +389,15 @@ class Cached(Generic[K, V]):
         )
 
     async def _confirmed(self, delete: Coroutine[Any, Any, object], names: list[bytes], what: str) -> None:
+        task = self._spawn(delete)
+        self._client._home.finish_before_close(task, f"{what} may still be cached")
         try:
-            await asyncio.shield(self._spawn(delete))
+            await asyncio.shield(task)
         except HoldfastError as problem:
             if not is_outage(problem):
                 raise
             raise InvalidationError(f"{what} may still be cached ({problem}): invalidate again") from problem
-        if self._bound_ms and not self._client._near_hit:  # a near cache sees its client's writes
+        if self._bound_ms:
             own, now_ms = self._invalidated, self._clock_ms()
             while own and next(iter(own.values())) <= now_ms:
                 own.popitem(last=False)

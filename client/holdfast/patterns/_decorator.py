@@ -7,6 +7,7 @@ import hashlib
 import inspect
 import json
 import sys
+from collections import OrderedDict
 from collections.abc import Callable
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -14,6 +15,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final, ParamSpec, Protocol, TypeVar, Unpack, cast
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 from holdfast._protocol.argument_types import invalid, wrong_type
 from holdfast.blocking import BlockingClient
@@ -46,7 +48,7 @@ def cached(  # noqa: C901 - small closures
     """Makes a function the loader of a `Cached`. An async function needs an async client.
 
     Args:
-        client: or a function that returns it, if it is connected later or in each worker.
+        client: or a function that returns the one client of the process, if that is connected later.
         ttl: as for `Cached`.
         prefix: default: the function's module and name.
         key: receives the arguments and returns their key. Needed for methods, and for other arguments than
@@ -56,7 +58,8 @@ def cached(  # noqa: C901 - small closures
 
     def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:  # noqa: C901
         name, signature = getattr(function, "__qualname__", "<>"), inspect.signature(function)
-        if prefix is None and "<" in name:
+        owner = getattr(function, "__self__", None)  # of a bound method; it is not among the arguments
+        if prefix is None and ("<" in name or not (owner is None or inspect.ismodule(owner))):
             raise invalid("prefix", f"is needed, because several functions may be called {name}")
         start = name_of(f"{_module_of(function)}.{name}/" if prefix is None else prefix, "prefix")
         is_async = inspect.iscoroutinefunction(function)
@@ -115,9 +118,13 @@ def _module_of(function: Any) -> str:
 
 
 def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
-    is_method = next(iter(inspect.signature(function).parameters), "") in {"self", "cls"}
-    if is_method and (not args or (type(args[0]).__module__ == "builtins" and not isinstance(args[0], type))):
-        raise invalid("self", "is missing: write obj.method.invalidate(obj, ...)")
+    """Without it, the other arguments would move up and name another key."""
+    owner = getattr(function, "__qualname__", "").rpartition(".")[0].rpartition(".")[2]
+    if owner.isidentifier() and next(iter(inspect.signature(function).parameters), "") in {"self", "cls"}:
+        first = args[0] if args else None
+        classes = (first if isinstance(first, type) else type(first)).__mro__
+        if owner not in (each.__name__ for each in classes):
+            raise invalid("self", "is missing: write obj.method.invalidate(obj, ...)")
     return args
 
 
@@ -130,15 +137,18 @@ def _copied(value: Any) -> Any:
 
 def _text(value: object) -> str:
     """The same in every process, and different for different values."""
+    kind = type(value).__qualname__
     if isinstance(value, Enum):
-        return f"{type(value).__name__}({_text(value.value)})"
+        return f"{kind}({_text(value.value)})"
     if value is None or isinstance(value, str | int | float):
         return json.dumps(value)
     if isinstance(value, bytes | UUID | Decimal | date | time | timedelta):
-        return f"{type(value).__name__}({value!s})"
-    if isinstance(value, list | tuple):
-        return f"[{','.join(map(_text, value))}]"
+        zone = getattr(value, "tzinfo", None)  # zones with the same offset today differ in summer
+        return f"{kind}({value!s}{f' {zone.key}' if isinstance(zone, ZoneInfo) else ''})"
+    if isinstance(value, list | tuple | OrderedDict):
+        ordered = value.items() if isinstance(value, OrderedDict) else value
+        return f"{'' if kind in {'list', 'tuple'} else kind}[{','.join(map(_text, ordered))}]"
     if isinstance(value, dict | set | frozenset):
         items = value.items() if isinstance(value, dict) else value
-        return f"{type(value).__name__}({','.join(sorted(map(_text, items)))})"
+        return f"{kind}({','.join(sorted(map(_text, items)))})"
     raise wrong_type("key", "arguments that name a value, or `@cached(key=...)`", value)

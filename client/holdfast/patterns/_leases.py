@@ -66,12 +66,13 @@ class Lease:
         self.fence = Compare.revision(key, token)
         self._client, self._key, self._ttl_ms = client, key, ttl_ms
         self._until_ms = sent_ms + SAFE_SHARE * ttl_ms
+        self._is_given_up = False  # any thread may set it
         self._keeper = asyncio.create_task(self._keep())
 
     @property
     def is_held(self) -> bool:
         """Once it is false, it stays so."""
-        return self._left_s() > 0
+        return self._left_s() > 0 and not (self._is_given_up or self._client._home.is_closed)
 
     def check(self) -> None:
         """Raises LeaseLostError unless it is held."""
@@ -92,14 +93,14 @@ class Lease:
                 self._until_ms = sent_ms + SAFE_SHARE * self._ttl_ms if is_ours and self.is_held else 0.0
 
     async def _release(self) -> bool:
-        """Whether it was held until now. If the cluster does not answer, it expires."""
-        was_held, self._until_ms = self.is_held, 0.0
+        """False: somebody else has taken it. If the cluster does not answer, it expires."""
+        self._is_given_up = True
         self._keeper.cancel()
         try:
             await self._client.delete(self._key, if_revision=self.token)
         except HoldfastError as problem:
-            return was_held and not isinstance(problem, ConditionFailedError)
-        return was_held
+            return not isinstance(problem, ConditionFailedError)
+        return True
 
 
 class Semaphore:
@@ -137,8 +138,8 @@ class Semaphore:
             if not limit.expired():
                 raise
         finally:
-            is_inside = False
-            was_held = await lease._release()
+            is_inside, was_held = False, lease.is_held
+            was_held &= await lease._release()
         if not was_held:
             lease.check()
 

@@ -29,24 +29,26 @@ CLAIM_MS: Final = 3000
 """After this time others take over from a process that was killed while it loaded."""
 OUTAGE_MS: Final = 1000
 """After the cluster has failed to answer, it is left out for so long."""
+PROBE_WAIT_S: Final = 0.05
+"""Then a caller waits so long to learn whether it is back."""
 _MISTAKES: Final = frozenset(
     {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
 )
 
-Load = Callable[[], Awaitable[tuple[bytes, int]]]
-"""Returns what to store and its time to live; 0: do not store it."""
+Load = Callable[[], Awaitable[tuple[bytes | Exception, int]]]
+"""Returns what was loaded and its time to live; 0: do not store it."""
 
 
 class Filled(NamedTuple):
     """The answer to a miss.
 
     Attributes:
-        found: the bytes from the own loader, or what another process has stored.
+        found: the answer of the own loader, or what another process has stored.
         moment: it is current for callers that began before this moment of `Loads.moments`...
         mark: ...and for those that saw the mark with this revision.
     """
 
-    found: bytes | Reading
+    found: bytes | Exception | Reading
     moment: int
     mark: int = -1
 
@@ -64,14 +66,24 @@ class Loads:
         self.down_until = 0.0  # 0: the cluster answers
         self._client = client
         self._source = source
+        self._probe: asyncio.Task[Reading | None] | None = None
 
     async def read(self, key: bytes, bound_ms: int | None = None) -> Reading | None:
-        """None: the cluster does not answer. One caller at a time then finds out whether it is back."""
+        """None: the cluster does not answer. One read at a time then finds out whether it is back."""
+        if not self.down_until:
+            return await self._ask(key, bound_ms)
         client = self._client
-        if self.down_until:
-            if client._backend.clock_ms() < self.down_until:
-                return client._near_hit(key, bound_ms) if client._near_hit and bound_ms else None
+        if client._backend.clock_ms() >= self.down_until:
             self.down_until = client._backend.clock_ms() + 1000 * client.timeout_s
+            probe = self._probe = asyncio.create_task(self._ask(key, bound_ms))
+            probe.add_done_callback(lambda _: probe.cancelled() or probe.exception())
+            await asyncio.wait([probe], timeout=PROBE_WAIT_S)
+            if probe.done():
+                return probe.result()
+        return client._near_hit(key, bound_ms) if client._near_hit and bound_ms else None
+
+    async def _ask(self, key: bytes, bound_ms: int | None) -> Reading | None:
+        client = self._client
         try:
             level = Level.BOUNDED if bound_ms else Level.LINEARIZABLE
             found = await client.get(key, level=level, bound_ms=bound_ms, or_linearizable=bool(bound_ms))
@@ -90,10 +102,16 @@ class Loads:
             log.warning("the cache does not answer (%s); values come from the loader until it does", problem)
         self.down_until = self._client._backend.clock_ms() + OUTAGE_MS
 
-    async def fill(self, key: bytes, load: Load, is_usable: Callable[[Reading], bool]) -> Filled:
-        """Loads a key that was missing, or waits for the process that does. Raises LoadError."""
+    async def fill(
+        self, key: bytes, load: Load, is_usable: Callable[[Reading], bool], missed: Reading | None
+    ) -> Filled:
+        """Loads a key that was missing, or waits for the process that does. Raises LoadError.
+
+        missed: a read without a usable value. It saves the first one here; if it is outdated, the mark fails.
+        """
         for pause in pauses(2 * self._source.timeout_s + 2 * CLAIM_MS / 1000):
-            moment, found = next(self.moments), await self.read(key)
+            moment = next(self.moments)
+            found, missed = await self.read(key) if missed is None else missed, None
             if found is not None and is_usable(found):
                 return Filled(found, moment)
             if refusal := self._source.refusal(key):
@@ -141,10 +159,10 @@ class Loads:
                 with self._renewed(lease, mark.revision):
                     await self._replace(key, revision, *await load())
 
-    async def _replace(self, key: bytes, revision: int, data: bytes, ttl_ms: int) -> bool:
+    async def _replace(self, key: bytes, revision: int, data: bytes | Exception, ttl_ms: int) -> bool:
         """Whether the key still had the revision."""
         try:
-            if ttl_ms:
+            if ttl_ms and isinstance(data, bytes):
                 await self._client.compare_and_set(key, revision, data, ttl_ms=ttl_ms)
             else:
                 await self._client.delete(key, if_revision=revision)

@@ -12,11 +12,11 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
+from holdfast.patterns._errors import BadValueError, CircuitOpenError, LoadError, LoadTimeoutError
 
 THREAD_IDLE_S: Final = 60.0
 _loading: contextvars.ContextVar[tuple[Source, ...]] = contextvars.ContextVar("loading", default=())
-"""The sources whose loaders the present code runs in."""
+"""The sources whose loaders or stores the present code runs in."""
 
 
 class Threads:
@@ -75,8 +75,15 @@ class Source:
     """
 
     def __init__(
-        self, clock_ms: Callable[[], float], concurrency: int, timeout_ms: int, failures: int, pause_ms: int
+        self,
+        clock_ms: Callable[[], float],
+        concurrency: int,
+        timeout_ms: int,
+        failures: int,
+        pause_ms: int,
+        passes: tuple[type[Exception], ...],
     ) -> None:
+        self._passes = passes
         self.threads = Threads()
         self.slots = asyncio.Semaphore(concurrency)
         self.timeout_s = timeout_ms / 1000
@@ -101,11 +108,16 @@ class Source:
             f"{key!r} is not loaded for another {left_s:.1f} s; the last failure: {self._last}"
         )
 
-    async def load(self, key: bytes, function: Callable[[], Any]) -> Any:
-        """Raises LoadError."""
-        # A loader that reads its own cache already has a slot, and would wait for itself.
+    def lend_slot(self) -> None:
+        """Call it in a task that has a slot. Loads that it causes would otherwise wait for that slot."""
+        _loading.set((*_loading.get(), self))
+
+    async def load(
+        self, key: bytes, function: Callable[[], Any], encode: Callable[[Any], bytes]
+    ) -> bytes | Exception:
+        """The encoded value, or an exception that passes. Needs a task of its own. Raises LoadError."""
         slots = asyncio.Semaphore() if self in _loading.get() else self.slots
-        _loading.set((*_loading.get(), self))  # each load has a task, and so a context, of its own
+        self.lend_slot()
         try:
             async with asyncio.timeout(self.timeout_s):
                 await slots.acquire()
@@ -126,9 +138,17 @@ class Source:
             if limit.expired():
                 late = LoadTimeoutError(f"the load of {key!r} took more than {self.timeout_s:g} s")
                 raise self._failure(key, late) from None
+            if isinstance(problem, self._passes):
+                self._failed.clear()
+                return problem
             raise self._failure(key, LoadError(f"the load of {key!r} raised {problem!r}")) from problem
+        try:
+            data = encode(value)
+        except BadValueError as problem:
+            self._failure(key, problem)
+            raise
         self._failed.clear()
-        return value
+        return data
 
     def _failure(self, key: bytes, problem: LoadError) -> LoadError:
         if not self._is_open(key):

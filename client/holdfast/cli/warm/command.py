@@ -19,7 +19,7 @@ EXAMPLES = """
 $ holdfast warm --database postgresql://db/fleet --query "SELECT * FROM devices" --prefix device/ --ttl 10m
 
 # A file; after an interruption the same command continues
-$ holdfast warm --file settings.csv --state warm.state
+$ holdfast warm --file settings.csv --ttl 1h --state warm.state
 
 # The keys at device/ of another cluster, with the time they have left
 $ holdfast warm --cluster 10.0.0.1:7400 --prefix device/ --rate 5000
@@ -34,6 +34,9 @@ def register(root: click.Group) -> None:
 @click.option("--database", "url", metavar="URL", help="Read from this database, named as for SQLAlchemy.")
 @click.option("--query", metavar="SELECT", help="With --database. Its first column is the key; index it.")
 @click.option(
+    "--serializer", type=click.Choice(["json", "text"]), help="For a column `value` that holds text."
+)
+@click.option(
     "--file", type=click.Path(path_type=Path, exists=True, dir_okay=False), help="Read a file as `load` does."
 )
 @click.option("--cluster", metavar="NAME", help="Read from the cluster of this context, or at HOST:PORT.")
@@ -47,22 +50,27 @@ def register(root: click.Group) -> None:
 @namespace_option
 @click.pass_obj
 def warm(
-    options: Options, url: str | None, query: str | None, file: Path | None, cluster: str | None,
-    from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None, rate: int,
-    state: Path | None, namespace: str,
+    options: Options, url: str | None, query: str | None, serializer: str | None, file: Path | None,
+    cluster: str | None, from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None,
+    rate: int, state: Path | None, namespace: str,
 ) -> None:  # fmt: skip
     """Adds missing keys from a database, a file or a cluster.
 
     A key that exists is never changed, so the first row of a key wins. A row of --query is stored as a JSON
-    object. If its only other column is called value, that is stored; text stays as it is, for
-    serializer=TEXT. A row that changes between its read and its write can stay outdated until it expires.
+    object. If its only other column is called value, that is stored. A row that changes between its read and
+    its write can stay outdated until it expires.
     """
     if [url, file, cluster].count(None) != 2:
         raise click.UsageError("give one of --database, --file and --cluster")
     if (url is None) != (query is None) or (url and not ttl_ms):
         raise click.UsageError("--database goes with --query and --ttl")
-    if (from_namespace and not cluster) or (stale_ms and not ttl_ms):
-        raise click.UsageError("--from-namespace needs --cluster, and --stale-for needs --ttl")
+    for given, needed, message in (
+        (from_namespace, cluster, "--from-namespace needs --cluster"),
+        (stale_ms, ttl_ms, "--stale-for needs --ttl"),
+        (serializer, url, "--serializer needs --database"),
+    ):
+        if given and not needed:
+            raise click.UsageError(message)
     version = file and (str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns)
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
     work, start = warming.Warming(rate, ttl_ms or 0, stale_ms or 0, state, repr(job)), parse_bytes(prefix)
@@ -74,12 +82,12 @@ def warm(
         elif cluster is not None:
             pages = sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
         else:
-            pages = database.pages(url or "", query or "", start, size, at)
+            pages = database.pages(url or "", query or "", start, size, at, serializer)
         async with open_client(options, namespace) as client, aclosing(pages):
             await work.run(client, pages)
 
     try:
-        run(fill(), writes=True, next_step="run the same command again")
+        run(fill(), writes=True, next_step="when that is solved, run the same command again")
     finally:
         work.save()
         note(work.summary())

@@ -34,7 +34,7 @@ def _engine(url: str) -> Any:
         ) from None
 
 
-async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> Pages:
+async def pages(url: str, query: str, prefix: bytes, size: int, after: Any, serializer: str | None) -> Pages:
     """The position is the last key. Raises CommandError."""
     engine = _engine(url)
     import sqlalchemy as sql  # `_engine` has found it
@@ -80,7 +80,7 @@ async def pages(url: str, query: str, prefix: bytes, size: int, after: Any) -> P
                 if isinstance(after, int | float)
                 else str(after)
             )
-            yield [_row(names, values, prefix) for values in found], after
+            yield [_row(names, values, prefix, serializer) for values in found], after
     except TimeoutError:
         raise CommandError(f"the database did not answer within {PAGE_S:g} s") from None
     except sql.exc.SQLAlchemyError as problem:
@@ -96,11 +96,18 @@ def _with_driver(url: str) -> str:
     return f"postgresql+psycopg://{rest}" if scheme in {"postgres", "postgresql"} else url
 
 
-def _row(names: list[str], values: Sequence[Any], prefix: bytes) -> Row | BadRow:
+def _row(names: list[str], values: Sequence[Any], prefix: bytes, serializer: str | None) -> Row | BadRow:
     key = values[0] if isinstance(values[0], bytes) else str(values[0]).encode()
     value = values[1] if names[1:] == ["value"] else dict(zip(names, values, strict=True))
+    if value is None:
+        return BadRow(0, f"row {key!r}: its value is NULL", "no value")
+    if isinstance(value, str) and serializer is None:
+        raise CommandError(
+            f"row {key!r}: the value is text. Give `--serializer text` to store it as it is (for TEXT, or"
+            " if it is JSON already), or `--serializer json` to store it as a JSON string"
+        )
     try:
-        if not isinstance(value, str | bytes):
+        if not isinstance(value, bytes if serializer == "json" else str | bytes):
             value = json.dumps(value, separators=(",", ":"), allow_nan=False)
     except TypeError as problem:
         raise CommandError(f"row {key!r}: {problem}; cast that column to text in --query") from None

@@ -38,7 +38,7 @@ async def of_file(path: Path, prefix: bytes, size: int, done: int | None) -> Pag
         if any(twice := repeats.find()):
             note("warning: {} rows repeat a key, as in lines {} and {}; the first is kept".format(*twice))
     except (FileError, TextFileError) as problem:
-        raise CommandError(f"{path}: {problem}. Only `holdfast load` has such options") from None
+        raise CommandError(f"{path}: {problem}. For options of that kind, use `holdfast load`") from None
 
 
 async def of_cluster(

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import collections
+import enum
 import functools
 import random
 import threading
+import uuid
+from typing import NamedTuple
 
 import pytest
 from holdfast import InvalidError, Outcome, Reason
@@ -305,6 +309,8 @@ def test_the_decorator_tells_arguments_apart():
         {"jitter": 10},
         {"serializer": "json"},
         {"concurrency": 0},
+        {"passes": KeyError},
+        {"store": lambda key, value: (yield)},
     ],
 )
 def test_a_wrong_argument_is_named(wrong):
@@ -357,3 +363,138 @@ async def test_a_cancelled_caller_leaves_no_lock(turns):
     task.cancel()
     await asyncio.wait([task])
     assert not await client.get("lock")
+
+
+class User(NamedTuple):
+    id: int
+
+
+class Group(NamedTuple):
+    id: int
+
+
+class Colours:
+    class Status(enum.Enum):
+        RED = 1
+
+
+class Orders:
+    class Status(enum.Enum):
+        PAID = 1
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        (User(1), Group(1)),
+        (Colours.Status.RED, Orders.Status.PAID),
+        (collections.OrderedDict(a=1, b=2), collections.OrderedDict(b=2, a=1)),
+    ],
+)
+def test_arguments_that_only_look_alike_have_their_own_keys(pair):
+    """Each gets its own result."""
+    with FakeBlockingClient() as client:
+        shown = cached(client, ttl=60, prefix="f/")(lambda value: repr(value))  # noqa: PLW0108 - has a signature
+        assert [*map(shown, pair)] == [*map(repr, pair)]
+
+
+def test_a_method_is_not_mixed_up_with_that_of_another_object():
+    """A bound one needs a prefix, and `invalidate` needs the object."""
+    with FakeBlockingClient() as client:
+
+        class Names:
+            @cached(client, ttl=60, prefix="n/", key=lambda _, number, language="en": f"{number}/{language}")
+            def get(self, number, language="en"):
+                return f"{number} {language}"
+
+        with pytest.raises(InvalidError, match="prefix"):
+            cached(client, ttl=60)(Database().load)
+        with pytest.raises(InvalidError, match="self"):
+            Names().get.invalidate(uuid.uuid4(), "de")
+        Names().get.invalidate(Names(), 1)
+
+
+@in_loop
+async def test_a_value_without_a_time_to_live_is_loaded_again():
+    """Warming may have stored it. It would otherwise be fresh for ever."""
+    db = Database("new")
+    cache = db.cache()
+    await db.client.put("r/1", '"warmed"')
+    assert await cache.fetch(1) == ("warmed", "cluster", 0, True)
+    await cache.settled()
+    assert await cache.fetch(1) == ("new", "cluster", 0, False)
+
+
+@in_loop
+async def test_exceptions_that_pass_are_answers():
+    """They do not open the breaker, they end a cached value, and a write during their load wins."""
+    db = Database()
+    cache = db.cache(passes=(KeyError,))
+    await cache.get(0)
+    db.row = KeyError("no such row")
+    db.client.advance(70_000)
+    await cache.get(0)
+    await cache.settled()
+    for key in range(10):
+        with pytest.raises(KeyError):
+            await cache.get(key)
+    first = await db.begin_load(cache)
+    async with cache.writing(1):
+        db.row = "created"
+    later = asyncio.create_task(cache.get(1))
+    await db.client.get_many(["gives it time to join"])
+    db.may_end.set()
+    assert await later == "created"
+    assert isinstance(first.exception(), KeyError)
+
+
+@in_loop
+async def test_a_row_that_cannot_be_stored_is_not_loaded_for_every_read():
+    """Its breaker opens."""
+    db = Database({1})
+    cache = db.cache()
+    for _ in range(20):
+        with pytest.raises(LoadError):
+            await cache.get(1)
+    assert db.loads == 5
+
+
+@in_loop
+async def test_a_store_may_read_its_own_cache():
+    """It does not wait for its own place."""
+    db, stored = Database(), []
+
+    async def store(key, value):
+        stored.append(await cache.get(key) + value)
+
+    cache = db.cache(store=store, concurrency=1)
+    await cache.write(1, "er")
+    assert stored == ["older"]
+
+
+@in_loop
+async def test_closing_waits_for_the_invalidation_of_a_late_store():
+    """Its caller was cancelled."""
+    db = Database()
+    cache = db.cache(store=lambda key, _: db.load(key))
+    await cache.get(1)
+    db.may_end.clear()
+    db.has_read.clear()
+    write = asyncio.create_task(cache.write(1, "new"))
+    await db.has_read.wait()
+    write.cancel()
+    asyncio.get_running_loop().call_soon(db.may_end.set)
+    await db.client.aclose()
+    assert not db.client.backend.store.keys
+
+
+@in_loop
+async def test_no_caller_waits_for_a_cluster_that_is_known_to_hang(monkeypatch):
+    """The read that finds out whether it is back runs in the background."""
+    db = Database()
+    cache = db.cache()
+    db.client.fail_next("get", Reason.NO_QUORUM)
+    await cache.get(1)
+    db.client.advance(_loads.OUTAGE_MS)
+    monkeypatch.setattr(db.client.backend, "_carry_out", lambda *_: asyncio.Event().wait())
+    assert await asyncio.wait_for(cache.get(1), 20) == "old"

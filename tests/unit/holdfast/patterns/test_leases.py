@@ -54,3 +54,30 @@ def test_an_async_holder_is_cancelled_when_its_lock_is_gone():
 
     with pytest.raises(LeaseLostError):
         asyncio.run(run())
+
+
+def test_a_lock_is_given_back_if_ctrl_c_comes_just_when_it_is_taken(monkeypatch):
+    """It would be renewed until the client closes."""
+    with FakeBlockingClient() as client:
+        run = client._thread.run
+
+        def interrupted(work):
+            monkeypatch.undo()
+            run(work)
+            raise KeyboardInterrupt
+
+        monkeypatch.setattr(client._thread, "run", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            BlockingLock(client, "job").hold().__enter__()
+        assert not client.get("job")
+
+
+def test_a_lease_ends_with_its_client():
+    """Nothing renews it any more."""
+    client = FakeBlockingClient()
+    holding = BlockingLock(client, "job").hold()
+    lease = holding.__enter__()
+    client.close()
+    assert not lease.is_held
+    with pytest.raises(LeaseLostError):
+        holding.__exit__(None, None, None)
