@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -134,6 +135,34 @@ def test_the_command_line_keeps_text_as_text(cluster, devices):
     assert "灯" in shown
     assert shown.replace("\n", "").isprintable()
     assert "evicts" in command(cluster, "device set d a=1", 3)["error"]
+
+
+def test_the_command_line_reads_what_it_has_printed(cluster, devices, tmp_path):
+    """It stores no wrapper as a setting, and deleting a field replaces no value above it."""
+    devices.update("original", {"net": "dhcp"})
+    for verb in ("show", "sync"):
+        (tmp_path / verb).write_text(json.dumps(command(cluster, f"device {verb} original -n fleet")))
+        command(cluster, f"device set copy-{verb} --file {tmp_path / verb} -n fleet")
+        assert devices.get(f"copy-{verb}").desired == {"net": "dhcp"}
+    (tmp_path / "part").write_text('{"desired": {"a": 1}}')
+    assert "whole document" in command(cluster, f"device set x --file {tmp_path}/part -n fleet", 2)["error"]
+    assert "unset" in command(cluster, "device set original net/mtu=null -n fleet", 2)["error"]
+
+
+def test_a_watch_leaves_a_frozen_node(cluster, devices):
+    """The client of the watch makes no other call that could notice."""
+    group = command(cluster, "shard locate frozen -n fleet")["group"]
+    with holdfast.connect_blocking(cluster.endpoints, namespace="fleet") as watching:
+        leader = watching._client._backend.map.group(group).leader or cluster.leader(group).number
+        with watching.devices.watch("frozen") as watch:
+            assert watch.next(30).missing
+            os.kill(cluster.nodes[leader].pid, signal.SIGSTOP)
+            try:
+                devices.update("frozen", {"a": 1})
+                assert watch.next(45).patch == {"a": 1}  # gRPC's keepalives take 70 s
+            finally:
+                os.kill(cluster.nodes[leader].pid, signal.SIGCONT)
+    cluster.wait_ready()
 
 
 def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, devices, tmp_path):

@@ -18,18 +18,36 @@ EXPANDED_VALUES_MAX: Final = 40_000
 EXPANDED_LEVELS_MAX: Final = 128
 CHECK_STEPS_MAX, EXPLAIN_STEPS_MAX = 5_000_000, 20_000
 """Values of the largest anyOf or oneOf, times those of the settings. Each takes about 0.1 s at worst."""
-_WITH_NAMES: Final = frozenset("properties patternProperties $defs definitions dependentSchemas".split())  # noqa: SIM905
+_WITH_NAMES: Final = frozenset(
+    "properties patternProperties $defs definitions dependentSchemas dependencies".split()  # noqa: SIM905
+)
 _WITH_SCHEMAS: Final = frozenset(
     "allOf anyOf oneOf not if then else items prefixItems additionalItems unevaluatedItems contains"  # noqa: SIM905
     " additionalProperties unevaluatedProperties propertyNames".split()
 )
+_NOTES: Final = frozenset(
+    "title description default deprecated readOnly writeOnly examples $comment $schema $id $ref $anchor"  # noqa: SIM905
+    " $dynamicAnchor $recursiveAnchor $vocabulary $defs definitions".split()
+)
+"""These may stand beside $ref in any draft."""
 _KEYWORDS: Final = _WITH_NAMES.union(
     _WITH_SCHEMAS,
     "type enum const multipleOf maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength pattern"  # noqa: SIM905
     " maxItems minItems uniqueItems maxContains minContains maxProperties minProperties required format"
-    " dependentRequired dependencies title description default deprecated readOnly writeOnly examples"
-    " contentEncoding contentMediaType contentSchema discriminator".split(),
+    " dependentRequired contentEncoding contentMediaType contentSchema discriminator".split(),
+    _NOTES,
 )
+_AFTER_7: Final = (
+    "prefixItems unevaluatedItems unevaluatedProperties dependentRequired dependentSchemas"
+    " maxContains minContains"
+)
+_IGNORED: Final = {
+    "2019-09": "prefixItems",
+    "draft-07": _AFTER_7,
+    "draft-06": f"{_AFTER_7} if then else",
+    "draft-04": f"{_AFTER_7} if then else const contains propertyNames",
+}
+"""The keywords that each older draft lacks."""
 
 
 def _refuse(uri: str) -> NoReturn:
@@ -45,13 +63,18 @@ def compiled(text: str) -> tuple[Any, int]:
         raise invalid("schema", "needs a package here: pip install jsonschema-rs") from None
     schema = patches.parsed(patches.within_size(text, "schema"), "schema")
     widest = _check_references(schema)
-    _check_keywords(schema, ("schema",))
+    draft = next((name for name in _IGNORED if name in str(schema.get("$schema"))), "")
+    _check_keywords(schema, ("schema",), draft)
     try:
         return jsonschema_rs.validator_for(
-            schema, retriever=_refuse, pattern_options=jsonschema_rs.RegexOptions(), validate_formats=True
+            schema,
+            retriever=_refuse,
+            pattern_options=jsonschema_rs.RegexOptions(),
+            validate_formats=True,
+            ignore_unknown_formats=False,
         ), widest
     except ValueError as problem:
-        raise _explained("schema", problem) from None
+        raise _explained("schema", schema, problem) from None
 
 
 def check(text: str, desired: patches.Json) -> None:
@@ -67,34 +90,43 @@ def check(text: str, desired: patches.Json) -> None:
     try:
         validator.validate(desired)
     except ValueError as problem:
-        raise _explained("desired", problem, ", by the schema of the namespace") from None
+        raise _explained("desired", desired, problem, ", by the schema of the namespace") from None
 
 
-def _explained(section: str, problem: Any, suffix: str = "") -> Exception:
-    kind, path = getattr(problem, "kind", None), [section, *getattr(problem, "instance_path", ())]
+def _explained(section: str, value: Any, problem: Any, suffix: str = "") -> Exception:
+    kind, path = getattr(problem, "kind", None), [section]
+    for step in getattr(problem, "instance_path", ()):
+        name = step
+        if isinstance(value, dict) and isinstance(step, int):  # the library reads the name 007 as a number
+            name = next((each for each in value if each.lstrip("0") == str(step).lstrip("0")), step)
+        path.append(name)
+        value = value.get(name) if isinstance(value, dict) else None
     path += getattr(kind, "unexpected", [])[:1] or ([kind.property] if hasattr(kind, "property") else [])  # type: ignore[union-attr]
     text = patches.printable(getattr(problem, "message", str(problem)))
     if getattr(kind, "format", "") == "regex":
-        text += " without lookaround and backreferences"
+        text += ": check its syntax; lookaround and backreferences are not supported"
     return invalid(
         patches.where(path), (f"{text[:60]}...{text[-100:]}" if len(text) > 170 else text) + suffix
     )
 
 
-def _check_keywords(schema: Any, path: tuple[object, ...]) -> None:
+def _check_keywords(schema: Any, path: tuple[object, ...], draft: str) -> None:
     """The standard ignores unknown ones, so a typo or a wrong file would silently accept everything."""
     for at, each in enumerate(schema) if isinstance(schema, list) else ():
-        _check_keywords(each, (*path, at))
+        _check_keywords(each, (*path, at), draft)
     for word, inner in schema.items() if isinstance(schema, dict) else ():
-        if word not in _KEYWORDS and not word.startswith(("$", "x-")):
+        if word not in _KEYWORDS and not word.startswith("x-"):
             message = (
                 "is no keyword of JSON Schema: put settings under `properties`, and x- before your own words"
             )
             raise invalid(patches.where((*path, word)), message)
+        is_beside_ref = draft.startswith("draft") and "$ref" in schema and word in _KEYWORDS - _NOTES
+        if is_beside_ref or word in _IGNORED.get(draft, "").split():
+            raise invalid(patches.where((*path, word)), f"has no effect here in {draft}: leave out $schema")
         if word in _WITH_SCHEMAS:
-            _check_keywords(inner, (*path, word))
+            _check_keywords(inner, (*path, word), draft)
         for name, each in inner.items() if word in _WITH_NAMES and isinstance(inner, dict) else ():
-            _check_keywords(each, (*path, word, name))
+            _check_keywords(each, (*path, word, name), draft)
 
 
 def _check_references(schema: patches.Json) -> int:

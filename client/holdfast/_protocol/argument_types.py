@@ -47,10 +47,9 @@ def octets(given: object, field: str) -> bytes:
         try:
             return str.encode(given)
         except UnicodeEncodeError as exc:
-            odd = (
-                f"{given[exc.start]!r} at position {exc.start} is half a character, which UTF-8 cannot store"
-            )
-            raise invalid(field, f"{odd}: pass bytes (for a file name: os.fsencode)") from None
+            raise invalid(
+                field, f"{_half_character(exc)}: pass bytes (for a file name: os.fsencode)"
+            ) from None
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     if given is None and field.endswith("value"):
@@ -111,5 +110,12 @@ def text(given: object, field: str) -> str:
     """A str that can be encoded as UTF-8."""
     if not isinstance(given, str):
         raise wrong_type(field, "str", given)
-    octets(given, field)
+    try:
+        given.encode()
+    except UnicodeEncodeError as exc:
+        raise invalid(field, f"{_half_character(exc)}: it must be valid text") from None
     return given
+
+
+def _half_character(exc: UnicodeEncodeError) -> str:
+    return f"{exc.object[exc.start]!r} at position {exc.start} is half a character, which UTF-8 cannot store"

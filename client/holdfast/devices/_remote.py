@@ -57,12 +57,13 @@ class RemoteDevices:
             address = unary.choose(session, tried, self._leader(request))
             stream = session.channels.open_responses(address, SERVICE + "Watch", request.SerializeToString())
             try:
-                async for data in stream:
-                    response, failures = pb.DevicesWatchResponse.FromString(data), 0
-                    tried.clear()
-                    if response.point != request.since:
-                        request.since = response.point
-                        yield response
+                with session.streams.probing(address):
+                    async for data in stream:
+                        response, failures = pb.DevicesWatchResponse.FromString(data), 0
+                        tried.clear()
+                        if response.point != request.since:
+                            request.since = response.point
+                            yield response
                 failure = error(Reason.STOPPED, f"{address} has ended it")
             except (aio.AioRpcError, asyncio.CancelledError) as problem:
                 failure = unary.failure_of(session, address, problem)

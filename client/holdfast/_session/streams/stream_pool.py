@@ -16,7 +16,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable, Coroutine, Sequence
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Final
 
 from holdfast._network.channels import Channels
@@ -30,6 +31,7 @@ STAGGER_S: Final = 0.25  # between endpoints, while a connection is being made
 BUSY_STAGGERS: Final = 4  # so many times longer for a node that has accepted the connection but is busy
 ENDPOINT_RETRY_S: Final = 0.25  # before the endpoints are tried again; doubles up to the maximum
 ENDPOINT_RETRY_S_MAX: Final = 2.0
+PROBE_S: Final = 3.0  # between the pings of `probing`
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
@@ -53,6 +55,8 @@ class StreamPool:
         self._endpoint_rounds = 0  # in a row without an answer
         self._endpoints_timer: asyncio.TimerHandle | None = None
         self._grace_timer: asyncio.TimerHandle | None = None
+        self._probed: Counter[str] = Counter()  # by address
+        self._probe_timer: asyncio.TimerHandle | None = None
 
     def open(self, address: str, node: int = 0) -> NodeStream:
         """The stream to an address; connects if there is none. node: the node that is expected there."""
@@ -70,6 +74,24 @@ class StreamPool:
     def stream_to(self, node: int, address: str) -> NodeStream:
         """The stream to a node; connects to `address` if there is none."""
         return self.by_node.get(node) or self.open(address, node)
+
+    @contextlib.contextmanager
+    def probing(self, address: str) -> Iterator[None]:
+        """Pings the node during the block. If it stops answering, all gRPC calls to it are cancelled.
+
+        For calls that are quiet for long: gRPC's own keepalives take over a minute to notice a frozen node.
+        """
+        self._probed[address] += 1
+        self._probe_timer = self._probe_timer or self._loop.call_later(PROBE_S, self._probe)
+        try:
+            yield
+        finally:
+            self._probed -= Counter((address,))
+
+    def _probe(self) -> None:
+        self._probe_timer = self._loop.call_later(PROBE_S, self._probe) if self._probed else None
+        for address in self._probed:
+            self.open(address).probe()
 
     def connect(self, nodes: dict[int, str]) -> None:
         """Connects to those of these nodes (id and address) that have no stream."""
@@ -205,10 +227,10 @@ class StreamPool:
 
     def clear(self) -> None:
         """Forgets all streams and cancels all timers, for a session that closes."""
-        for timer in (self._endpoints_timer, self._grace_timer):
+        for timer in (self._endpoints_timer, self._grace_timer, self._probe_timer):
             if timer is not None:
                 timer.cancel()
-        self._endpoints_timer = self._grace_timer = None
+        self._endpoints_timer = self._grace_timer = self._probe_timer = None
         self.by_address, self.by_node = {}, {}
 
     def __repr__(self) -> str:

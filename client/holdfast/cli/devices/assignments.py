@@ -13,6 +13,7 @@ import click
 
 from holdfast._documents import patches
 from holdfast._text_files import TextFileError, read_text
+from holdfast.cli.commands import note
 from holdfast.errors import HoldfastError
 
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
@@ -30,10 +31,8 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
     if file is not None:
         if words:
             raise click.UsageError("give PATH=VALUE or --file, not both")
-        found = of_file(file, section)
-        is_shown = found.keys() >= {"device", "desired", "reported", "delta", "revisions"}  # by `-o json`
-        return found[section] if is_shown else found
-    if len(words) == 1 and words[0].lstrip().startswith(("{", "[")):
+        return _unwrapped(file, of_file(file, section), section)
+    if len(words) == 1 and words[0].lstrip().startswith("{"):
         return _parsed(words[0], section)
     patch: patches.Json = {}
     paths = sorted(path_of(word.partition("=")[0]) for word in words)
@@ -48,11 +47,33 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
             raise click.UsageError(
                 f"{path!r}: an array is set as a whole. If this is an object, give it as JSON"
             )
-        patches.put(patch, path_of(path), _value(patches.printable(path), text))
+        if text == "null" and len(path_of(path)) > 1:  # as a patch, it would put objects above it
+            raise click.UsageError(f"delete {path!r} with `holdfast device unset`, or give the patch as JSON")
+        patches.put(patch, path_of(path), _value(section, patches.printable(path), text))
     return patch or None
 
 
-def _value(path: str, text: str) -> Any:
+def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
+    """The patch in what `show` or `sync` has printed with -o json."""
+    if found.keys() >= {"device", "desired", "reported", "delta", "revisions"}:
+        inner = found[section]
+        if found.get("labels") and section == "desired":
+            note(f"the labels in {file} are not copied: set them with --label")
+    elif found.keys() == {"patch", "point", "full"}:
+        inner = found["patch"]
+    elif any(isinstance(found.get(name), dict) for name in ("desired", "reported")):
+        raise click.UsageError(
+            f"{file} seems to hold a whole document: give only the content of `{section}`. To set a field of"
+            " such a name, give the JSON as an argument"
+        )
+    else:
+        return found
+    if not isinstance(inner, dict):
+        raise click.UsageError(f"{file}: its {section} is no JSON object")
+    return inner
+
+
+def _value(section: str, path: str, text: str) -> Any:
     if text in {"True", "False", "None"}:
         raise click.UsageError(f"{path}: write true, false or null, or '\"{text}\"' for text")
     is_number = _NUMBER.fullmatch(text)
@@ -62,7 +83,7 @@ def _value(path: str, text: str) -> Any:
         json.loads(text)
     except (ValueError, RecursionError) as problem:
         raise click.UsageError(f"{path}: is not JSON ({problem}); put text in double quotes") from None
-    value = _parsed(f'{{"value":{text}}}', path)["value"]
+    (value,) = _parsed(f"{{{json.dumps(path.rpartition('/')[2])}:{text}}}", section).values()
     if is_number and text not in {
         str(value),
         f"{Decimal(str(value)):f}",

@@ -23,7 +23,7 @@ def of_history(device: str, history: Fields) -> Iterator[Fields]:
         for name in SECTIONS if event["kind"] != "touched" else ():
             old, new = patches.fields(before.values(name)), patches.fields(after.values(name))
             times = getattr(after.record, name).times_ms
-            time_ms = after.record.created_ms + times[-1] if times else change["stamp_ms"]
+            time_ms = after.record.created_ms + times[-1] if times else change["stamp_ms"] or None
             for path in old | new:
                 if not patches.is_identical(old.get(path), new.get(path)):
                     row = _row(event["revision"], time_ms, name, patches.pointer(path), new.get(path))
@@ -41,7 +41,7 @@ def of_stamps(device: Device, up_to: int) -> list[Fields]:
     return sorted(rows, key=lambda row: -row["revision"])
 
 
-def _row(revision: int, time_ms: int, section: str, path: str, value: Any) -> Fields:
+def _row(revision: int, time_ms: int | None, section: str, path: str, value: Any) -> Fields:
     return {"revision": revision, "time_ms": time_ms, "section": section, "path": path, "value": value}
 
 

@@ -154,6 +154,8 @@ def show(options: Options, device: str, namespace: str) -> None:
         values = _cell(desired.get(path)), _cell(reported.get(path))
         rows.append((patches.where(path), *values, path in delta, revision, time_text(time_ms)))
     print_table(("FIELD", "DESIRED", "REPORTED", "DIFFERS", "REVISION", "TIME"), rows)
+    if any(len(patches.dumps(value)) > CELL_CHARS_MAX for value in (*desired.values(), *reported.values())):
+        note("long values are cut: -o json shows them whole")
 
 
 @_patch_options
@@ -304,8 +306,8 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     """Shows who changed which field, when, and from what to what.
 
     It reaches back 1000 writes or 1 MiB of the document, within the latest 32 MiB of its shard. Of older
-    changes it shows those that still stand, with FROM as ?. Users are kept after `holdfast auth namespace
-    NAME --authors`.
+    changes it shows those that still stand, with FROM as ?. Users, and the time when a document was
+    deleted, are kept after `holdfast auth namespace NAME --authors`.
     """
     current = _ask(options, namespace, lambda devices: devices.get(device))
     kept = ask(options, "History", key={"namespace": namespace, "key_text": device}, limit=1000)
@@ -316,7 +318,7 @@ def history(options: Options, device: str, section: str | None, limit: int, name
 
     def cells(row: Fields) -> list[Any]:
         field, before = row["section"] + patches.printable(row["path"]), _cell(row.get("previous"))
-        when = row["revision"], time_text(row["time_ms"]), row.get("author")
+        when = row["revision"], time_text(row["time_ms"] or 0), row.get("author")
         return [(*when, field, before if "previous" in row else "?", _cell(row["value"]))]
 
     print_rows(options, found[:limit], ("REVISION", "TIME", "USER", "FIELD", "FROM", "TO"), cells)

@@ -158,6 +158,12 @@ DOUBLING = {"$defs": {"30": {}} | {str(n): {"allOf": [{"$ref": f"#/$defs/{n + 1}
         {"$ref": "other.json"},
         {"pattern": r"(a)\1"},
         DOUBLING,
+        {"format": "ipv-4"},
+        {"$reff": "#/$defs/a"},
+        {"dependencies": {"a": {"requierd": ["b"]}}},
+        {"$schema": "http://json-schema.org/draft-04/schema#", "const": 1},
+        {"$schema": "http://json-schema.org/draft-07/schema#", "unevaluatedProperties": False},
+        {"$schema": "http://json-schema.org/draft-07/schema#", "$ref": "#/x-a", "x-a": {}, "maximum": 1},
     ],
 )
 def test_a_schema_that_is_wrong_or_slow_is_refused(client, rules):
@@ -165,3 +171,10 @@ def test_a_schema_that_is_wrong_or_slow_is_refused(client, rules):
     with pytest.raises(holdfast.InvalidError, match="schema"):
         client.devices.set_schema(rules)
     assert client.devices.get_schema() is None
+
+
+def test_a_name_of_digits_stays_as_it_is_in_a_path(client):
+    """It is no index."""
+    client.devices.set_schema({"additionalProperties": {"items": {"maximum": 1}}})
+    with pytest.raises(holdfast.InvalidError, match="desired/007/1:"):
+        client.devices.update("d", {"007": [1, 2]})
