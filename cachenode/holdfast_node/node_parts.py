@@ -57,6 +57,8 @@ from holdfast_node.rpc.access import pages
 from holdfast_node.rpc.access.callers import NodeProofs
 from holdfast_node.rpc.backup.service import BackupService
 from holdfast_node.rpc.cache_service import CacheService
+from holdfast_node.rpc.device_port.calls import Handlers
+from holdfast_node.rpc.device_port.supervisor import DevicePort
 from holdfast_node.rpc.devices.service import DevicesService
 from holdfast_node.rpc.forward import Forwarder
 from holdfast_node.rpc.interceptors import Guard
@@ -371,10 +373,11 @@ class NodeParts:
             self._served.direct_address = direct.open()
         await self._stack.enter_async_context(grpc_port.serving(server, self.config, self._tls))
         if self.config.device_port:
-            second = grpc_port.server(self.config, Guard(self._served, self.config), for_devices=True)
-            second.add_generic_rpc_handlers((devices,))
-            add_HealthServicer_to_server(self._health_service, second)
-            await self._stack.enter_async_context(grpc_port.serving_devices(second, self.config, self._tls))
+            handlers = Handlers(Guard(self._served, self.config))
+            handlers.add_generic_rpc_handlers((devices,))
+            add_HealthServicer_to_server(self._health_service, handlers)
+            port = DevicePort(self.config, self._tls, handlers, self._served.traffic)
+            await self._stack.enter_async_context(port.serving())
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True

@@ -10,7 +10,7 @@ import json
 import subprocess
 import tempfile
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -22,7 +22,7 @@ from holdfast.cli.devices.fleet import SETTINGS
 
 from tests.bench import holdfast_side, percentiles
 from tests.bench.holdfast_side import Holdfast, elections
-from tests.bench.processes import CpuMeter, rss_bytes
+from tests.bench.processes import CpuMeter, children, peak_rss_bytes, rss_bytes
 from tests.bench.quiet import wait
 from tests.integration.example_programs import compile_go
 from tests.integration.process_cluster import ProcessCluster
@@ -86,16 +86,19 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
         client.put_many({each.device: patched(each, desired=MISSED).encoded() for each in documents})
     side.come_to_rest()
 
+    pids = side.pids()
+    pids |= {f"port of {name}": child for name, pid in pids.items() for child in children(pid)}
+
     def run(devices: list[str], *flags: str) -> float:
         words = ["env", "GOMAXPROCS=1", "GOGC=400", home / "bin/fleetload", *flags, options.ports]
-        terms, meter = side.terms(), CpuMeter(side.pids())
+        terms, meter = side.terms(), CpuMeter(pids)
         with ThreadPoolExecutor() as pool:
             load = pool.submit(subprocess.check_output, words, input="".join(devices), text=True)
             calls = {
                 "put": lambda: client.put("other", "x"),
                 "devices.get": lambda: client.devices.get("none"),
             }
-            others = {name: pool.submit(p99_ms, call, load.done) for name, call in calls.items()}
+            others = {name: pool.submit(times_ms, call, load.done) for name, call in calls.items()}
         counts, ends = json.loads(load.result()).values()
         windows, rate = Counter(int(at / WINDOW_S) for at in ends), len(ends) / ends[-1]
         sizes = [round(counts.pop(f"{part} bytes") / len(ends)) for part in ("request", "response")]
@@ -103,7 +106,11 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
         print(f"  by {WINDOW_S} s: {[windows[n] // WINDOW_S for n in range(max(windows) + 1)]}")
         print(f"  bytes {sizes}; elections {elections(terms, side.terms())};", end=" ")
         print(f"nodes {sum(meter.seconds().values()) / len(ends) * 1e6:.0f} us a sync;", end=" ")
-        print("p99 ms of others:", {name: found.result() for name, found in others.items()}, flush=True)
+        print("others, ms:")
+        for name, found in others.items():
+            took = sorted(ms for window in found.result() for ms in window)
+            p50, p99 = (percentiles.at(took, point) for point in (50, 99))
+            print(f"  {name}: p50 {p50}, p99 {p99}; longest by {WINDOW_S} s: {[*map(max, found.result())]}")
         return rate
 
     print(f"desired {len(dumps(settings))} B, whole document {len(dumps(settings) * 2 + dumps(LABELS))} B")
@@ -112,24 +119,26 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
         rate = run(lines, *[f"-jitter={jitter}s"] * bool(jitter))
         peaks.append(run(lines[:PEAK_DEVICES], "-window=256"))
         print(f"share of the peak before and after: {2 * rate / sum(peaks[-2:]):.2f}")
+    print("most memory, MB:", {name: peak_rss_bytes(pid) // 10**6 for name, pid in pids.items()})
 
 
-def p99_ms(call, is_over) -> int:
-    """Of 20 calls a second, which do not wait for each other. A failed one counts as a minute."""
-    took = []
+def times_ms(call, is_over) -> list[list[int]]:
+    """Of 20 calls a second, by window. They do not wait for each other. A failed one counts as a minute."""
+    took, began = defaultdict(list), time.monotonic()
 
     def timed(due: float) -> None:
+        window = took[(due - began) // WINDOW_S]
         try:
             call()
-            took.append(time.monotonic() - due)
+            window.append(round(1000 * (time.monotonic() - due)))
         except holdfast.HoldfastError:
-            took.append(60)
+            window.append(60_000)
 
     with ThreadPoolExecutor(32) as pool:
         while not is_over():
             pool.submit(timed, time.monotonic())
             wait(0.05)
-    return round(1000 * percentiles.at(sorted(took), 99))
+    return [window for _, window in sorted(took.items())]
 
 
 def main() -> None:

@@ -6,7 +6,7 @@ import contextlib
 import logging
 import os
 import resource
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
@@ -28,8 +28,8 @@ STREAMS_MAX = 10_000
 METADATA_BYTES_MAX = 16 * KIB
 RESERVED_FILES = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
-DIRECT_SHARE, DEVICE_SHARE = 0.25, 0.5
-"""Of the other file descriptors, for the direct port and the device port."""
+DIRECT_SHARE = 0.25
+"""Of the other file descriptors, for the direct port."""
 AGE_GRACE_MS = 60_000
 GRACE_S = 0.5
 """At shutdown: how long to wait for calls in progress."""
@@ -78,24 +78,29 @@ def check_free(address: str) -> None:
         probe.close()
 
 
-def server(config: Config, interceptor: Any, *, for_devices: bool = False) -> grpc.aio.Server:
-    """Creates a server without services and ports."""
-    options = [
-        *(dict(_OPTIONS) | (_FOR_DEVICES if for_devices else {})).items(),
-        ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
-        (
-            "grpc.max_allowed_incoming_connections",
-            connections_max(config, DEVICE_SHARE if for_devices else _share(config)),
-        ),
-    ]
+def server(config: Config, interceptor: Any) -> grpc.aio.Server:
+    """Creates the main server, without services and ports."""
+    return grpc.aio.server(interceptors=(interceptor,), options=[*_options(config, _share(config)).items()])
+
+
+def device_options(config: Config) -> dict[str, int]:
+    """For the server of the device port. Its process has file descriptors of its own."""
+    return _options(config, 1) | _FOR_DEVICES
+
+
+def _options(config: Config, share: float) -> dict[str, int]:
+    options = dict(_OPTIONS) | {
+        "grpc.server_handshake_timeout_ms": HANDSHAKE_MS,
+        "grpc.max_allowed_incoming_connections": connections_max(config, share),
+    }
     if config.tls is not None:
-        options.append(("grpc.max_connection_age_ms", config.tls.connection_age_ms))
-        options.append(("grpc.max_connection_age_grace_ms", min(AGE_GRACE_MS, config.tls.connection_age_ms)))
-    return grpc.aio.server(interceptors=(interceptor,), options=options)
+        options["grpc.max_connection_age_ms"] = config.tls.connection_age_ms
+        options["grpc.max_connection_age_grace_ms"] = min(AGE_GRACE_MS, config.tls.connection_age_ms)
+    return options
 
 
 def _share(config: Config) -> float:
-    return 1 - DIRECT_SHARE * config.direct - DEVICE_SHARE * bool(config.device_port)
+    return 1 - DIRECT_SHARE * config.direct
 
 
 def connections_max(config: Config, share: float) -> int:
@@ -110,14 +115,16 @@ async def serving(
 ) -> AsyncIterator[None]:
     """Keeps the port open. Raises PortInUseError."""
     async with contextlib.AsyncExitStack() as stack:
-        relay = None
+        relay = credentials = None
+        if tls is not None:
+            credentials = following(lambda: tls.credentials().pem, tls.settings.require_client_cert)
         if tls is not None and tls.accepts_plaintext:
             relay = Relay(connections_max(config, _share(config) / 3))
             stack.push_async_callback(relay.close)
-            _add_port(server, f"unix-abstract:{relay.target(is_tls=True)}", tls)
-            _add_port(server, f"unix-abstract:{relay.target(is_tls=False)}", None)
+            add_port(server, f"unix-abstract:{relay.target(is_tls=True)}", credentials)
+            add_port(server, f"unix-abstract:{relay.target(is_tls=False)}", None)
         else:
-            _add_port(server, config.address, tls)
+            add_port(server, config.address, credentials)
         if tls is not None:
             _add_admin_socket(server, config.data_dir, stack)
         await server.start()
@@ -125,22 +132,6 @@ async def serving(
         if relay is not None:
             relay.start(bind(*split_address("address", config.address), "gRPC"))
         yield
-
-
-@contextlib.asynccontextmanager
-async def serving_devices(
-    server: grpc.aio.Server, config: Config, tls: NodeCertificates | None
-) -> AsyncIterator[None]:
-    """Keeps the device port open. With TLS it takes no plaintext in any mode. Raises PortInUseError."""
-    host = split_address("address", config.address)[0]
-    for probe in bind(host, config.device_port, "devices (`device_port`)"):
-        probe.close()
-    _add_port(server, f"{config.address.rpartition(':')[0]}:{config.device_port}", tls)
-    await server.start()
-    try:
-        yield
-    finally:
-        await server.stop(GRACE_S)
 
 
 def _add_admin_socket(server: grpc.aio.Server, folder: Path, stack: contextlib.AsyncExitStack) -> None:
@@ -157,8 +148,9 @@ def _add_admin_socket(server: grpc.aio.Server, folder: Path, stack: contextlib.A
         os.umask(mask)
 
 
-def _credentials(tls: NodeCertificates) -> grpc.ServerCredentials:
-    used = tls.credentials().pem
+def following(current: Callable[[], Pem], require_client_cert: bool) -> grpc.ServerCredentials:
+    """Credentials that use the current certificate for each handshake."""
+    used = current()
 
     def configuration(pem: Pem) -> Any:
         assert pem.key is not None
@@ -168,17 +160,18 @@ def _credentials(tls: NodeCertificates) -> grpc.ServerCredentials:
     def fetch() -> Any:
         """Called on a thread of gRPC before each handshake. None: no change."""
         nonlocal used
-        before, used = used, tls.credentials().pem
+        before, used = used, current()
         return None if used is before else configuration(used)
 
-    return grpc.dynamic_ssl_server_credentials(configuration(used), fetch, tls.settings.require_client_cert)
+    return grpc.dynamic_ssl_server_credentials(configuration(used), fetch, require_client_cert)
 
 
-def _add_port(server: grpc.aio.Server, address: str, tls: NodeCertificates | None) -> None:
+def add_port(server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials | None) -> None:
+    """Raises PortInUseError."""
     try:
-        if tls is None:
+        if credentials is None:
             server.add_insecure_port(address)
         else:
-            server.add_secure_port(address, _credentials(tls))
+            server.add_secure_port(address, credentials)
     except RuntimeError as problem:
         raise PortInUseError(f"cannot listen on {address} for gRPC: {problem}") from None

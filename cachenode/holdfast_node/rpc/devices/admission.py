@@ -14,11 +14,14 @@ import asyncio
 import random
 from collections import Counter, deque
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
 
 BATCH_MAX: Final = 32
+FEW: Final = 4
+"""A call joins a running batch that has fewer calls left than this, unless others wait."""
 QUIET_S: Final = 0.002
 """A batch starts when no call has arrived for so long."""
 COLLECT_S_MAX: Final = 0.03
@@ -36,6 +39,31 @@ RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
 """After so long without a full batch, the times that were given out are forgotten."""
 
+on_start: ContextVar[Callable[[], None]] = ContextVar("on_start", default=lambda: None)
+"""Called when the call of this task leaves a queue. The device port then sends the next one."""
+
+
+def _busy(wait_s: float) -> HoldfastError:
+    message = f"too many calls for devices are waiting: come back in {wait_s:.1f} s"
+    return error(Reason.BUSY, message, retry_after_ms=int(1000 * wait_s))
+
+
+class ReturnTimes:
+    """Gives each refused caller a later time than the one before it."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self.booked_until = 0.0
+
+    def refusal(self, waiting: int, call_s: float) -> HoldfastError:
+        """BUSY, with a time behind so many waiting calls, each of which takes `call_s`."""
+        now = self._now()
+        wait_s = max(self.booked_until - now, waiting * call_s, RETURN_S_MIN) + call_s
+        if wait_s >= RETURN_S_MAX:
+            return _busy(wait_s * random.uniform(0.5, 1))
+        self.booked_until = now + wait_s
+        return _busy(wait_s)
+
 
 class Admission:
     """One queue."""
@@ -45,9 +73,10 @@ class Admission:
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._working: set[asyncio.Future[None]] = set()
         self._started: Counter[int] = Counter()  # calls that have not ended, by group
-        self._timer: asyncio.TimerHandle | None = None  # None: idle
+        self._timer: asyncio.Handle | None = None  # None: idle
         self._call_s = 0.002  # a moving average over full batches
-        self._arrived_at = self._urgent_at = self._booked_until = self._full_at = 0.0
+        self._arrived_at = self._urgent_at = self._full_at = 0.0
+        self._times = ReturnTimes(now)
         self._is_full = False
 
     async def enter(self, timeout_s: float, group: int = 0, *, books: bool = True) -> Callable[[], None]:
@@ -62,15 +91,20 @@ class Admission:
                 self._urgent_at = self._arrived_at
             raise self._refusal(books)
         turn = asyncio.get_running_loop().create_future()
-        self._waiting.append(turn)
-        if self._timer is None:
-            self._start()
+        if not self._waiting and 0 < len(self._working) < FEW:
+            turn.set_result(None)
+            self._working.add(turn)
+        else:
+            self._waiting.append(turn)
+        if self._timer is None:  # not at once: the device port hands over many calls in one pass
+            self._timer = asyncio.get_running_loop().call_soon(self._start)
         try:
             async with asyncio.timeout(1.5 * patience_s):
                 await turn
         except (TimeoutError, asyncio.CancelledError) as problem:
             self._leave(turn)
             raise (self._refusal(books) if isinstance(problem, TimeoutError) else problem) from None
+        on_start.get()()
         self._started[group] += 1
         left = [turn]
 
@@ -89,7 +123,7 @@ class Admission:
         self._is_full = len(self._working) == BATCH_MAX
         if self._is_full:
             if self._now() - self._full_at > CALM_S:
-                self._booked_until = 0.0
+                self._times.booked_until = 0.0
             self._full_at = self._now()
         self._timer = asyncio.get_running_loop().call_later(BATCH_S_MAX, self._end) if self._working else None
 
@@ -120,13 +154,4 @@ class Admission:
             self._start()
 
     def _refusal(self, books: bool) -> HoldfastError:
-        now, queue_s = self._now(), len(self._waiting) * self._call_s
-        wait_s = max(self._booked_until - now, queue_s, RETURN_S_MIN) + self._call_s
-        if not books:
-            wait_s = random.uniform(1, 3)
-        elif wait_s < RETURN_S_MAX:
-            self._booked_until = now + wait_s
-        else:
-            wait_s *= random.uniform(0.5, 1)
-        message = f"too many calls for devices are waiting: come back in {wait_s:.1f} s"
-        return error(Reason.BUSY, message, retry_after_ms=int(1000 * wait_s))
+        return self._times.refusal(len(self._waiting), self._call_s) if books else _busy(random.uniform(1, 3))

@@ -79,8 +79,8 @@ class DevicesService:
         if space is not None and Eviction(space.eviction).evicts:
             raise convert.invalid(
                 "namespace",
-                f"{namespace} evicts keys, so it would lose devices: name their namespace, or make one with"
-                " `holdfast namespace create fleet --hashed --noevict`",
+                f"{namespace} evicts keys, so it would lose devices: name their namespace, make one with"
+                " `holdfast namespace create fleet --hashed --noevict`, or use `namespace set --noevict`",
             )
         return is_device
 

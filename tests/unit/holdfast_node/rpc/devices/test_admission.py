@@ -27,3 +27,16 @@ def test_a_crowd_is_served_in_batches_or_told_when_to_return():
     times = [refusal.retry_after_ms for refusal in asyncio.run(crowd()) if refusal]
     assert (max(sizes), len(sizes) + len(times)) == (BATCH_MAX, 901)
     assert times == sorted(set(times)) != []
+
+
+def test_a_lone_call_does_not_wait_for_another():
+    """An operator's calls would otherwise add up their latencies while the node is busy."""
+
+    async def both():
+        queue = Admission(lambda: 0.0)
+        await queue.enter(120)
+        second = asyncio.create_task(queue.enter(120))
+        await asyncio.sleep(0)
+        return second.done()
+
+    assert asyncio.run(both())
