@@ -69,7 +69,7 @@ def draw(runs: dict[str, list[load.Second]], title: str, file: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    for name, default in {"devices": 500, "rate": 300, "seconds": 30, "base-port": 7460}.items():
+    for name, default in {"devices": 500, "rate": 300, "seconds": 60, "base-port": 7460}.items():
         parser.add_argument(f"--{name}", type=int, default=default, help="default: %(default)s")
     parser.add_argument("--plot", type=Path, default=Path(".cache/example.png"))
     options, runs = parser.parse_args(), {}

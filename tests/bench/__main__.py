@@ -37,6 +37,7 @@ from tests.bench import (
 )
 from tests.bench.bench import Bench, exit_on_sigterm
 from tests.bench.driving import ROOT
+from tests.bench.processes import StealMeter
 from tests.bench.result import RowResult
 from tests.bench.targets import ROWS
 
@@ -61,13 +62,13 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     for row in ALL:
         if row not in rows or row in done:
             continue
-        began = time.monotonic()
+        began, stolen = time.monotonic(), StealMeter()
         together = [each for each in million_rows.ROWS if each in rows] if row in million_rows.ROWS else [row]
         print(f"--- {', '.join(together)}", flush=True)
         made = attempted(bench, together)
         for result in made:
             print("\n".join(result.lines()), flush=True)
-        print(f"    ({time.monotonic() - began:.0f} s)", flush=True)
+        print(f"    ({time.monotonic() - began:.0f} s, {stolen})", flush=True)
         results += made
         done.update(together)
     return results

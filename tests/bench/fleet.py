@@ -22,7 +22,7 @@ from holdfast.cli.devices.fleet import SETTINGS
 
 from tests.bench import holdfast_side, percentiles
 from tests.bench.holdfast_side import Holdfast, elections
-from tests.bench.processes import CpuMeter, children, peak_rss_bytes, rss_bytes
+from tests.bench.processes import CpuMeter, StealMeter, children, peak_rss_bytes, rss_bytes
 from tests.bench.quiet import wait
 from tests.integration.example_programs import compile_go
 from tests.integration.process_cluster import ProcessCluster
@@ -91,7 +91,7 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
 
     def run(devices: list[str], *flags: str) -> float:
         words = ["env", "GOMAXPROCS=1", "GOGC=400", home / "bin/fleetload", *flags, options.ports]
-        terms, meter = side.terms(), CpuMeter(pids)
+        terms, meter, stolen = side.terms(), CpuMeter(pids), StealMeter()
         with ThreadPoolExecutor() as pool:
             load = pool.submit(subprocess.check_output, words, input="".join(devices), text=True)
             calls = {
@@ -106,7 +106,7 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
         print(f"  by {WINDOW_S} s: {[windows[n] // WINDOW_S for n in range(max(windows) + 1)]}")
         print(f"  bytes {sizes}; elections {elections(terms, side.terms())};", end=" ")
         print(f"nodes {sum(meter.seconds().values()) / len(ends) * 1e6:.0f} us a sync;", end=" ")
-        print("others, ms:")
+        print(f"{stolen}; others, ms:")
         for name, found in others.items():
             took = sorted(ms for window in found.result() for ms in window)
             p50, p99 = (percentiles.at(took, point) for point in (50, 99))

@@ -49,6 +49,20 @@ def peak_rss_bytes(pid: int) -> int:
     return rss_bytes(pid)
 
 
+class StealMeter:
+    """Measures the share of the CPU time that the host of a virtual machine has given to others."""
+
+    def __init__(self) -> None:
+        self._before = self._ticks()
+
+    def _ticks(self) -> list[int]:
+        return [*map(int, Path("/proc/stat").read_text().split()[1:9])]
+
+    def __str__(self) -> str:
+        ticks = [now - before for now, before in zip(self._ticks(), self._before, strict=True)]
+        return f"{ticks[-1] / max(1, sum(ticks)):.0%} of the CPU stolen by the host"
+
+
 class CpuMeter:
     """Measures the CPU time of several processes."""
 

@@ -81,8 +81,8 @@ SETTINGS: tuple[Setting, ...] = (
         "device_port",
         int,
         0,
-        "A second gRPC port, for the service Devices alone: a returning fleet then delays no other caller."
-        " Default: none.",
+        "A second gRPC port, for the service Devices alone. It has a process of its own, so other callers do"
+        " not wait behind a returning fleet. Default: none.",
         0,
         65_535,
     ),
