@@ -46,6 +46,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Entry point; returns the exit status."""
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _stop_starting)
+    while (spare := os.open(os.devnull, os.O_RDWR)) <= 2:  # libuv aborts if a socket has got such a number
+        os.set_inheritable(spare, True)
+    os.close(spare)
     options = _parser().parse_args(arguments)
     # Imported after the handlers are installed, because it takes a large part of a second.
     from holdfast_node import host, logs

@@ -74,7 +74,7 @@ async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
 
 
 async def _run_one(arguments: Sequence[str], process: int, stopping: asyncio.Event) -> int:
-    command = [sys.executable, "-m", "holdfast_node", *arguments, "--process", str(process)]
+    command = [sys.executable, "-P", "-m", "holdfast_node", *arguments, "--process", str(process)]
     child = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE, process_group=0)
 
     async def stop() -> None:

@@ -378,6 +378,7 @@ class NodeParts:
             add_HealthServicer_to_server(self._health_service, handlers)
             port = DevicePort(self.config, self._tls, handlers, self._served.traffic)
             await self._stack.enter_async_context(port.serving())
+            self._node.port_warnings = port.warnings
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True

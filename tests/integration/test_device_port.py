@@ -80,13 +80,30 @@ def test_watches_hold_no_place_and_end_in_the_node_with_their_client(cluster, ch
     eventually(lambda: not watches(), "the node has ended the watches")
 
 
-def test_it_starts_again_after_a_kill(cluster, channel):
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_it_is_replaced_when_it_ends_or_freezes(cluster, channel, number):
     """It gives way to its node."""
     (pid,) = children(cluster.nodes[1].pid)
     assert os.getpriority(os.PRIO_PROCESS, pid) > os.getpriority(os.PRIO_PROCESS, cluster.nodes[1].pid)
-    os.kill(pid, signal.SIGKILL)
-    eventually(lambda: not Path(f"/proc/{pid}").exists(), "the node has noticed")
+    os.kill(pid, number)
+    eventually(lambda: not Path(f"/proc/{pid}").exists(), "the node has noticed", 100)
     assert sync(channel).full
+
+
+def test_a_frozen_one_does_not_outlive_its_node_and_health_tells_while_it_is_closed(cluster, channel):
+    """Here another program has taken its port."""
+    node = cluster.nodes[1]
+    os.kill(*children(node.pid), signal.SIGSTOP)
+    node.kill()
+    cluster.start()
+    os.kill(node.pid, signal.SIGSTOP)
+    os.kill(*children(node.pid), signal.SIGKILL)
+    eventually(lambda: not is_open(cluster.port), "the port is closed")
+    with socket.create_server(("127.0.0.1", int(cluster.port.partition(":")[2]))):
+        os.kill(node.pid, signal.SIGCONT)
+        eventually(lambda: "device port is closed: cannot listen" in node.ask("/readyz")[1], "a warning")
+    assert sync(channel).full
+    eventually(lambda: "device port" not in node.ask("/readyz")[1], "no warning")
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP])

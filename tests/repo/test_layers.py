@@ -103,6 +103,7 @@ STOPS_AT = {
         "holdfast.cli.bench.worker",  # if it is installed
         "holdfast_node.server",
         "holdfast_node.__main__",
+        "holdfast_node.rpc.device_port.__main__",
         "holdfast_chaos.cli",
         "holdfast_chaos.node.__main__",
     ),

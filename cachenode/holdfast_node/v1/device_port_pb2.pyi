@@ -22,7 +22,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class PortFrame(_message.Message):
-    """From the port to the node. The fields are handled in this order."""
+    """From the port to the node. The fields are handled in this order. An empty one shows that the port runs."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -55,23 +55,27 @@ def _refuse(uri: str) -> NoReturn:
 
 
 @lru_cache(maxsize=64)
-def compiled(text: str) -> tuple[Any, int]:
-    """The validator, and the values in its largest anyOf or oneOf. Raises INVALID."""
+def compiled(text: str, *, is_new: bool = False) -> tuple[Any, int]:
+    """The validator, and the values in its largest anyOf or oneOf. Raises INVALID.
+
+    is_new: likely mistakes are refused too. A stored schema must keep working when more of them are known.
+    """
     try:
         import jsonschema_rs  # only nodes are sure to have it
     except ImportError:
         raise invalid("schema", "needs a package here: pip install jsonschema-rs") from None
     schema = patches.parsed(patches.within_size(text, "schema"), "schema")
     widest = _check_references(schema)
-    draft = next((name for name in _IGNORED if name in str(schema.get("$schema"))), "")
-    _check_keywords(schema, ("schema",), draft)
+    if is_new:
+        draft = next((name for name in _IGNORED if name in str(schema.get("$schema"))), "")
+        _check_keywords(schema, ("schema",), draft)
     try:
         return jsonschema_rs.validator_for(
             schema,
             retriever=_refuse,
             pattern_options=jsonschema_rs.RegexOptions(),
             validate_formats=True,
-            ignore_unknown_formats=False,
+            ignore_unknown_formats=not is_new,
         ), widest
     except ValueError as problem:
         raise _explained("schema", schema, problem) from None
@@ -98,11 +102,14 @@ def _explained(section: str, value: Any, problem: Any, suffix: str = "") -> Exce
     for step in getattr(problem, "instance_path", ()):
         name = step
         if isinstance(value, dict) and isinstance(step, int):  # the library reads the name 007 as a number
-            name = next((each for each in value if each.lstrip("0") == str(step).lstrip("0")), step)
+            alike = [each for each in value if each.isdecimal() and each.lstrip("0") == str(step).lstrip("0")]
+            name = alike[0] if len(alike) == 1 else str(step)
         path.append(name)
-        value = value.get(name) if isinstance(value, dict) else None
+        value = (
+            value.get(name) if isinstance(value, dict) else value[name] if isinstance(value, list) else None
+        )
     path += getattr(kind, "unexpected", [])[:1] or ([kind.property] if hasattr(kind, "property") else [])  # type: ignore[union-attr]
-    text = patches.printable(getattr(problem, "message", str(problem)))
+    text = patches.printable(getattr(problem, "message", str(problem))).partition(". Adjust configuration")[0]
     if getattr(kind, "format", "") == "regex":
         text += ": check its syntax; lookaround and backreferences are not supported"
     return invalid(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import os
 import signal
@@ -12,6 +13,7 @@ NICE = 10
 """The node comes first: its other callers then do not wait for the fleet when the cores are full."""
 GC_THRESHOLDS = 20_000, 5, 200
 """As in a node: with the default ones, the collector would scan the waiting calls again and again."""
+_SET_PARENT_DEATH_SIGNAL = 1  # linux/prctl.h
 
 
 def main() -> None:
@@ -21,6 +23,7 @@ def main() -> None:
         signal.SIGINT,
     ):  # they are meant for the node, which then stops this process
         signal.signal(number, signal.SIG_IGN)
+    ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)  # a frozen process would keep the port
     import uvloop
 
     from holdfast_node.rpc.device_port.port import Port

@@ -16,7 +16,7 @@ from holdfast_node.rpc.devices.admission import BATCH_MAX, ReturnTimes
 
 WINDOW: Final = 2 * BATCH_MAX
 """Calls that wait in the node: its next batch is always there."""
-WAITING_MAX: Final = 25_000
+WAITING_MAX, WAITING_BYTES_MAX = 25_000, 64 << 20
 PATIENCE: Final = 0.75
 """The share of its timeout that a call may wait here."""
 FIRST_CALL_S: Final = 0.002
@@ -29,20 +29,22 @@ class Backlog:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
-        self._in_node = 0
+        self._in_node = self._waiting_bytes = 0
         self._times = ReturnTimes(now)
         self._paces = deque([FIRST_CALL_S], maxlen=PACES)  # seconds for a call, while others waited
         self._pace_began, self._pace_calls = 0.0, 0
 
-    async def enter(self, timeout_s: float) -> None:
+    async def enter(self, timeout_s: float, size_bytes: int = 0) -> None:
         """Waits for a place in the window. Call `leave` once afterwards. Raises BUSY."""
         if self._in_node < WINDOW:
             self._in_node += 1
             return
-        if len(self._waiting) >= min(WAITING_MAX, PATIENCE * timeout_s / min(self._paces)):
+        room = min(WAITING_MAX, PATIENCE * timeout_s / min(self._paces))
+        if len(self._waiting) >= room or self._waiting_bytes + size_bytes > WAITING_BYTES_MAX:
             raise self._refusal()
         turn = asyncio.get_running_loop().create_future()
         self._waiting[turn] = None
+        self._waiting_bytes += size_bytes
         try:
             async with asyncio.timeout(PATIENCE * timeout_s):
                 await turn
@@ -51,6 +53,8 @@ class Backlog:
             if not turn.cancelled():
                 self.leave()
             raise (self._refusal() if isinstance(problem, TimeoutError) else problem) from None
+        finally:
+            self._waiting_bytes -= size_bytes
 
     def leave(self) -> None:
         """A call has left the node's queue."""

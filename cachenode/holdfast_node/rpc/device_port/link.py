@@ -7,6 +7,7 @@ way at a time.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar, cast
@@ -18,7 +19,7 @@ from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 Sent = TypeVar("Sent", NodeFrame, PortFrame)
 
 TICK_S: Final = 0.25
-"""The node sends a frame at least so often."""
+"""Each side sends a frame at least so often. Silence counts in ticks, so an own pause adds none."""
 _FRAME_BYTES_MAX: Final = 1 << 31
 
 
@@ -33,6 +34,7 @@ class Link(asyncio.Protocol, Generic[Sent]):
         self._buffer = bytearray()
         self._next: Sent | None = None
         self.lost = asyncio.Event()
+        self.silent_s = 0.0
 
     async def open(self, connection: socket.socket) -> None:
         """Takes over one end of a socket pair."""
@@ -50,6 +52,14 @@ class Link(asyncio.Protocol, Generic[Sent]):
         if frame is not None and not self._transport.is_closing():
             self._transport.write(framed(frame.SerializeToString()))
 
+    async def tick(self) -> None:
+        """Shows that this side runs, and waits for TICK_S or the end of the link."""
+        self.frame()
+        self.silent_s += TICK_S
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(TICK_S):
+                await self.lost.wait()
+
     def close(self) -> None:
         """Ends the link; the other side notices."""
         self._transport.abort()
@@ -61,6 +71,7 @@ class Link(asyncio.Protocol, Generic[Sent]):
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
+        self.silent_s = 0.0
         while (message := take_message(self._buffer, _FRAME_BYTES_MAX)) is not None:
             self._received(message)
 

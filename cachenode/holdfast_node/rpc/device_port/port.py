@@ -6,7 +6,6 @@ Invariant: it ends when its node has ended or is frozen, so that devices turn to
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import socket
 from collections.abc import Callable
@@ -22,7 +21,7 @@ from holdfast_node.network import grpc_port
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.device_port.backlog import Backlog
-from holdfast_node.rpc.device_port.link import TICK_S, Link
+from holdfast_node.rpc.device_port.link import Link
 from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 
 FROZEN_S: Final = 10.0
@@ -43,7 +42,6 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
         self._in_window: set[int] = set()
         self._settings: asyncio.Future[NodeFrame.Settings] = asyncio.Future()
         self._pem = Pem(None, None, None)
-        self._silent_ticks = 0  # not seconds: a pause of this process says nothing of the node
         self._stop: Callable[[], object] = self._link.close
         self._handler = lru_cache(maxsize=64)(self._handler_of)
 
@@ -52,10 +50,8 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
         await self._link.open(connection)
         serving = asyncio.create_task(self._serve())
         serving.add_done_callback(lambda _: self._link.close())
-        while self._silent_ticks < FROZEN_S / TICK_S and not self._link.lost.is_set():
-            self._silent_ticks += 1
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._link.lost.wait(), TICK_S)
+        while self._link.silent_s < FROZEN_S and not self._link.lost.is_set():
+            await self._link.tick()
         if serving.done():
             serving.result()
 
@@ -78,7 +74,7 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
         await server.stop(grpc_port.GRACE_S)
 
     def _received(self, data: bytes) -> None:
-        frame, self._silent_ticks = NodeFrame.FromString(data), 0
+        frame = NodeFrame.FromString(data)
         if frame.HasField("settings"):
             self._pem = Pem(frame.settings.ca, frame.settings.cert, frame.settings.key)
             if not self._settings.done():
@@ -129,7 +125,7 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
         if method.startswith(_DEVICES):  # a health check must not wait behind the fleet
             timeout_s = context.time_remaining()
             await self._backlog.enter(
-                _TIMEOUT_S_DEFAULT if timeout_s is None else min(timeout_s, _TIMEOUT_S_MAX)
+                _TIMEOUT_S_DEFAULT if timeout_s is None else min(timeout_s, _TIMEOUT_S_MAX), len(request)
             )
             self._in_window.add(number)
         answers = self._answers[number] = asyncio.Queue()

@@ -20,20 +20,21 @@ from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.rpc.device_port.calls import Handlers, RelayedCall
-from holdfast_node.rpc.device_port.link import TICK_S, Link
+from holdfast_node.rpc.device_port.link import Link
 from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 
 log = logging.getLogger(__name__)
 
-START_S: Final = 60.0
+FROZEN_S: Final = 30.0
+"""Generous, because the process gives way to all others."""
 STOP_S: Final = 2.0
 """A process that has not stopped by then is killed."""
-RESTART_S: Final = 1.0
+RESTART_S_MIN, RESTART_S_MAX = 1.0, 16.0
 
 
 def _spawn(stdin: socket.socket) -> int:
     """Not by the event loop, which would fork and so run the fork handlers of gRPC."""
-    words, actions = [sys.executable, "-m", __package__], [(os.POSIX_SPAWN_DUP2, stdin.fileno(), 0)]
+    words, actions = [sys.executable, "-P", "-m", __package__], [(os.POSIX_SPAWN_DUP2, stdin.fileno(), 0)]
     return os.posix_spawn(sys.executable, words, os.environ, file_actions=actions)
 
 
@@ -42,7 +43,8 @@ class _Process:
 
     def __init__(self, handlers: Handlers, traffic: Traffic) -> None:
         self.link = Link(NodeFrame, self._received)
-        self.opened: asyncio.Future[str] = asyncio.Future()  # with its problem, if it has one
+        self.is_listening = False
+        self.problem = ""
         self._handlers, self._traffic = handlers, traffic
         self._calls: dict[int, RelayedCall] = {}
 
@@ -73,8 +75,8 @@ class _Process:
 
     def _received(self, data: bytes) -> None:
         frame, calls = PortFrame.FromString(data), self._calls
-        if frame.listening or frame.problem:
-            self.opened.set_result(frame.problem)
+        self.is_listening |= frame.listening
+        self.problem = self.problem or frame.problem
         for call in frame.calls:
             calls[call.id] = relayed = RelayedCall(call, self.link, self._handlers)
             relayed.task.add_done_callback(lambda _, number=call.id: calls.pop(number))  # type: ignore[misc]
@@ -94,6 +96,7 @@ class DevicePort:
     ) -> None:
         self._config, self._tls, self._handlers, self._traffic = config, tls, handlers, traffic
         self._has_opened: asyncio.Future[None] = asyncio.Future()
+        self._problem = ""
 
     @contextlib.asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
@@ -109,39 +112,40 @@ class DevicePort:
             task.cancel()
             await asyncio.wait([task])
 
+    def warnings(self) -> list[str]:
+        """What an operator should do something about."""
+        return [f"the device port is closed: {self._problem}"] if self._problem else []
+
     async def _keep_running(self) -> None:
+        pause_s = RESTART_S_MIN
         while True:
             process = _Process(self._handlers, self._traffic)
             try:
                 async with process.running():
-                    problem = await self._watch(process)
+                    self._problem = await self._watch(process)
             except OSError as failure:
-                problem = str(failure)
+                self._problem = str(failure)
             if not self._has_opened.done():
-                self._has_opened.set_exception(PortInUseError(f"the device port did not open: {problem}"))
+                self._has_opened.set_exception(PortInUseError(self.warnings()[0]))
                 return
-            log.error("device_port.ended: %s; it starts again in %g s", problem, RESTART_S)
-            await asyncio.sleep(RESTART_S)
+            pause_s = RESTART_S_MIN if process.is_listening else min(2 * pause_s, RESTART_S_MAX)
+            log.error("device_port.ended: %s; it starts again in %g s", self._problem, pause_s)
+            await asyncio.sleep(pause_s)
 
     async def _watch(self, process: _Process) -> str:
         """Returns why the process is of no use any more."""
-        sent, loop = None, asyncio.get_running_loop()
-        start_by = loop.time() + START_S
-        while not process.link.lost.is_set():
-            frame, settings = process.link.frame(), self._settings()
-            if settings != sent:
-                frame.settings.CopyFrom(sent := settings)
-            if not process.opened.done():
-                await asyncio.wait([process.opened], timeout=TICK_S)
-                if not process.opened.done() and loop.time() > start_by:
-                    return f"its process did not start within {START_S:g} s"
-            elif problem := process.opened.result():
-                return problem
-            else:
+        link, sent = process.link, None
+        while not (link.lost.is_set() or process.problem):
+            if link.silent_s >= FROZEN_S:
+                return f"its process has been silent for {FROZEN_S:g} s"
+            if (settings := self._settings()) != sent:
+                link.frame().settings.CopyFrom(sent := settings)
+            if process.is_listening:
+                self._problem = ""
                 if not self._has_opened.done():
                     self._has_opened.set_result(None)
-                await asyncio.sleep(TICK_S)
-        return "its process has ended"
+            await link.tick()
+        return process.problem or "its process has ended"
 
     def _settings(self) -> NodeFrame.Settings:
         config, tls = self._config, self._tls

@@ -24,7 +24,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.access.callers import Caller
 from holdfast_node.rpc.access.methods import recorded
-from holdfast_node.rpc.devices.admission import WAITING_MAX, Admission
+from holdfast_node.rpc.devices.admission import WAITING_MAX, Admission, on_start
 from holdfast_node.rpc.devices.rights import authorize
 from holdfast_node.rpc.devices.signals import Signal, Signals
 from holdfast_node.rpc.devices.store import SCHEMA_VALID_S, ClusterStore, Shared
@@ -92,6 +92,7 @@ class DevicesService:
         timeout_s -= min(MARGIN_S, MARGIN_SHARE * timeout_s)
         store = ClusterStore(self._shared, request.namespace, caller, timeout_s)
         if method == "SetSchema":
+            on_start.get()()
             with (
                 recorded(caller, "Devices/SetSchema", request) if self._served.gate.enabled else nullcontext()
             ):

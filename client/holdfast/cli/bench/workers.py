@@ -20,7 +20,7 @@ from holdfast.cli.commands import CommandError
 # The counts of a second: at most a few thousand buckets.
 LINE_BYTES_MAX: Final = 1 << 22
 END_S: Final = 5.0
-COMMAND: Final = (sys.executable, "-m", "holdfast.cli.bench.worker")
+COMMAND: Final = (sys.executable, "-P", "-m", "holdfast.cli.bench.worker")
 
 
 class Workers:

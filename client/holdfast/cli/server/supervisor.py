@@ -112,7 +112,7 @@ class Supervisor:
 
     async def _spawn(self, node: int) -> asyncio.subprocess.Process:
         home = dev_layout.node_home(self._folder, node)
-        arguments = ["-m", "holdfast_node", "--config", str(home / "config.toml")]
+        arguments = ["-P", "-m", "holdfast_node", "--config", str(home / "config.toml")]
         if not self._shape.made:
             arguments.append("--init")
         with (home / "log").open("ab") as log:

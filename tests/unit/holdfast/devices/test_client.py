@@ -178,3 +178,11 @@ def test_a_name_of_digits_stays_as_it_is_in_a_path(client):
     client.devices.set_schema({"additionalProperties": {"items": {"maximum": 1}}})
     with pytest.raises(holdfast.InvalidError, match="desired/007/1:"):
         client.devices.update("d", {"007": [1, 2]})
+
+
+def test_a_stored_schema_keeps_working_although_it_would_be_refused_today(client):
+    """An earlier release may have accepted it."""
+    client.put(b"\xffschema", '{"properties": {"a": {"format": "int32", "maximum": 1}}}')
+    client.devices.update("d", {"a": 1})
+    with pytest.raises(holdfast.InvalidError, match="desired/a"):
+        client.devices.update("d", {"a": 2})

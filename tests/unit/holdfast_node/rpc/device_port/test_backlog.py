@@ -2,7 +2,7 @@
 
 import asyncio
 
-from holdfast_node.rpc.device_port.backlog import FIRST_CALL_S, PATIENCE, WINDOW, Backlog
+from holdfast_node.rpc.device_port.backlog import FIRST_CALL_S, PATIENCE, WAITING_BYTES_MAX, WINDOW, Backlog
 
 
 def test_a_crowd_waits_in_order_or_is_told_when_to_return():
@@ -37,3 +37,22 @@ def test_a_crowd_waits_in_order_or_is_told_when_to_return():
     assert (max(sizes), len(order)) == (WINDOW, WINDOW + room - 110)
     assert order == sorted(order)
     assert times == sorted(set(times))
+
+
+def test_large_calls_fill_it_sooner():
+    """Their room is free again when they have left."""
+
+    async def crowd(backlog):
+        tasks = [asyncio.create_task(backlog.enter(120, WAITING_BYTES_MAX // 10)) for _ in range(30)]
+        await asyncio.sleep(0)
+        waiting = sum(task.cancel() for task in tasks)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        return waiting
+
+    async def twice():
+        backlog = Backlog(lambda: 0.0)
+        for _ in range(WINDOW):
+            await backlog.enter(120)
+        return [await crowd(backlog), await crowd(backlog)]
+
+    assert asyncio.run(twice()) == [10, 10]
