@@ -119,6 +119,7 @@ class Group:
         self._led_since = float("inf")
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
+        self._owes_apply = False
         # Bound methods: called for every message or read, they cost no second call.
         self.receive = handler.receive
         self.take_heartbeat = handler.take_heartbeat
@@ -309,6 +310,8 @@ class Group:
         """Does what is due by the clock. Called every heartbeat, and when an election is due."""
         if self.stopped:
             return
+        if self._owes_apply:  # the disk is slow
+            self._node.mark(self)
         if self._freshness.recall.is_ageless:
             self.note_age()  # the first proof immediately: the process may end before the next second
         for waits in self._with_deadlines:
@@ -351,7 +354,15 @@ class Group:
                     self._node.flush()
             self._replication.send()
             self._transfer.advance()
-        self._apply()
+        # The leader waits for a follower's sync, not for its state. So a follower applies one turn later.
+        self._owes_apply = (
+            self.leadership is None
+            and self.journal.has_unsynced
+            and self.commit_index > self.applied_index
+            and not self._owes_apply
+        )
+        if not self._owes_apply:
+            self._apply()
         self._freshness.recall.applied(self.journal, self.engine.applied_index)
         self.snapshots.step(may_start=not self._replication.is_receiving)
 

@@ -455,6 +455,7 @@ class Driver:
         self._in_turn = True  # groups marked from here on belong to the turn below
         try:
             self._outbox.release(durable)
+            self._transport.flush()  # before the turn, which may apply entries
             self._copies.synced(durable)
             for group in self.groups.values():
                 if group.journal.has_unsynced:

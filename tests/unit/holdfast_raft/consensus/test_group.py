@@ -382,3 +382,20 @@ def test_a_follower_proves_the_age_of_its_state_which_grows_without_a_leader() -
 
     assert aged is None or aged >= 2000
     rejoin(cluster, node)
+
+
+def test_a_follower_syncs_before_it_applies_unless_its_disk_is_slow() -> None:
+    """The leader waits for that sync. A slow one holds up the follower's state for a heartbeat at most."""
+    cluster = Cluster(seed=43)
+    assert isinstance(cluster.write(b"warm"), Applied)
+    cluster.world.run_until(lambda: False, 1)
+    slow = next(node for node in cluster.nodes.values() if node is not cluster.leader())
+    slow.seconds["wal"] = (5.0, 5.0)
+    group, lagged = slow.group(), []
+    for value in (b"a", b"b", b"c"):
+        done = cluster.write(value)
+        lagged.append(group.commit_index > group.applied_index)
+    assert isinstance(done, Applied)
+    assert any(lagged)
+    assert cluster.world.run_until(lambda: group.applied_index >= done.index, 0.5)
+    assert group.journal.durable_index < done.index
