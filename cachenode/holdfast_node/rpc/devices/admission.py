@@ -19,7 +19,7 @@ from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
 
-BATCH_MAX: Final = 32
+BATCH_MAX: Final = 24
 FEW: Final = 4
 """A call joins a running batch that has fewer calls left than this, unless others wait."""
 QUIET_S: Final = 0.002
@@ -29,8 +29,12 @@ URGENT_S: Final = 15.0
 """When a refused call has less time left than this, others are about to expire inside gRPC."""
 REFUSE_S_MAX: Final = 0.4
 """Only then does a batch wait so long for them, because a refusal costs half as much as a Sync."""
-BATCH_S_MAX: Final = 0.1
-"""A call that takes longer is waiting for its shard, and no longer holds up the next batch."""
+BATCH_S_MAX: Final = 0.5
+"""A call that takes longer is waiting for its shard. Until it ends, calls for that shard hold up no batch.
+
+A busy node must stay well below this. Otherwise batches pile up, and all other callers wait behind them.
+"""
+URGENT_FOR_S: Final = 0.1
 SLOW_MAX: Final = 256
 """With so many such calls for one shard, its new ones are refused: their retries would fill the node."""
 WAITING_MAX: Final = 512
@@ -70,8 +74,9 @@ class Admission:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._waiting: deque[asyncio.Future[None]] = deque()
-        self._working: set[asyncio.Future[None]] = set()
+        self._waiting: deque[tuple[asyncio.Future[None], int]] = deque()  # each with its group
+        self._working: dict[asyncio.Future[None], int] = {}
+        self._overdue: dict[asyncio.Future[None], int] = {}  # of earlier batches
         self._started: Counter[int] = Counter()  # calls that have not ended, by group
         self._timer: asyncio.Handle | None = None  # None: idle
         self._call_s = 0.002  # a moving average over full batches
@@ -93,9 +98,9 @@ class Admission:
         turn = asyncio.get_running_loop().create_future()
         if not self._waiting and 0 < len(self._working) < FEW:
             turn.set_result(None)
-            self._working.add(turn)
+            self._working[turn] = group
         else:
-            self._waiting.append(turn)
+            self._waiting.append((turn, group))
         if self._timer is None:  # not at once: the device port hands over many calls in one pass
             self._timer = asyncio.get_running_loop().call_soon(self._start)
         try:
@@ -116,10 +121,13 @@ class Admission:
         return leave
 
     def _start(self) -> None:
+        stuck = set(self._overdue.values())
         while self._waiting and len(self._working) < BATCH_MAX:
-            if not (turn := self._waiting.popleft()).done():
+            turn, group = self._waiting.popleft()
+            if not turn.done():
                 turn.set_result(None)
-                self._working.add(turn)
+                if group not in stuck:
+                    self._working[turn] = group
         self._is_full = len(self._working) == BATCH_MAX
         if self._is_full:
             if self._now() - self._full_at > CALM_S:
@@ -128,23 +136,25 @@ class Admission:
         self._timer = asyncio.get_running_loop().call_later(BATCH_S_MAX, self._end) if self._working else None
 
     def _leave(self, turn: asyncio.Future[None]) -> None:
+        self._overdue.pop(turn, None)
         if turn in self._working:
-            self._working.remove(turn)
+            del self._working[turn]
             if not self._working:
                 self._end()
 
     def _end(self) -> None:
         assert self._timer is not None, "a batch has one"
         self._timer.cancel()
+        self._overdue |= self._working
         self._working.clear()
         if self._is_full:
-            took_s = min(self._now() - self._full_at, 4 * BATCH_S_MAX)  # more was a pause of the process
+            took_s = min(self._now() - self._full_at, BATCH_S_MAX)  # more was a pause of the process
             self._call_s += (took_s / BATCH_MAX - self._call_s) / 16
         self._collect(self._now())
 
     def _collect(self, began: float, seen: float = 0.0) -> None:
         quiet_s, limit_s = QUIET_S, COLLECT_S_MAX if len(self._waiting) < BATCH_MAX else 0
-        if self._urgent_at > began - BATCH_S_MAX:
+        if self._urgent_at > began - URGENT_FOR_S:
             quiet_s, limit_s = 4 * QUIET_S, REFUSE_S_MAX
         if self._waiting and self._arrived_at != seen and self._now() < began + limit_s:
             self._timer = asyncio.get_running_loop().call_later(

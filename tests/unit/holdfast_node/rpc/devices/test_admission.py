@@ -2,6 +2,7 @@
 
 import asyncio
 
+from holdfast_node.rpc.devices import admission
 from holdfast_node.rpc.devices.admission import BATCH_MAX, Admission
 
 
@@ -40,3 +41,23 @@ def test_a_lone_call_does_not_wait_for_another():
         return second.done()
 
     assert asyncio.run(both())
+
+
+def test_a_stuck_shard_holds_up_only_one_batch(monkeypatch):
+    """After that one, no timer is needed to serve the calls for other shards."""
+    monkeypatch.setattr(admission, "BATCH_S_MAX", 0.001)
+
+    async def mixed():
+        queue = Admission(lambda: 0.0)
+        await asyncio.gather(*(queue.enter(120, group=1) for _ in range(BATCH_MAX)))
+
+        async def call(group):
+            leave = await queue.enter(120, group)
+            if group == 2:
+                leave()
+
+        waiting = asyncio.gather(*(call(1 + number % 2) for number in range(6 * BATCH_MAX)))
+        monkeypatch.setattr(admission, "BATCH_S_MAX", 1000)
+        await asyncio.wait_for(waiting, 20)
+
+    asyncio.run(mixed())
