@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -118,6 +120,21 @@ def test_it_closes_when_its_node_ends_or_freezes(cluster, channel, number):
         assert node.process.wait(60) == (0 if number == signal.SIGTERM else -number)
         cluster.start()
     assert sync(channel).full
+
+
+def test_a_node_runs_without_standard_streams_and_in_any_folder(cluster, channel, tmp_path):
+    """Python files there are not imported, and it stops cleanly."""
+    node = cluster.nodes[1]
+    node.stop()
+    (tmp_path / "random.py").write_text("raise SystemExit(1)")
+    words = ["sh", "-c", 'exec "$@" <&- >&-', "sh", sys.executable, "-P", "-m", "holdfast_node"]
+    with subprocess.Popen([*words, "--config", node.config], cwd=tmp_path) as started:
+        try:
+            assert sync(channel).full
+        finally:
+            started.terminate()
+    assert started.returncode == 0
+    cluster.start()
 
 
 def test_rights_and_new_certificates_hold_there_too(tmp_path):
