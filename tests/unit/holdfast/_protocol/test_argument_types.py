@@ -54,9 +54,9 @@ def test_the_error_names_the_correct_code(given, advice):
 
 
 def test_half_a_character_is_refused_with_its_position():
-    """Lone surrogates come from file names that are no UTF-8."""
-    for check in (octets, text):
-        with pytest.raises(InvalidError, match=r"position 1 .*os\.fsencode"):
+    """Lone surrogates come from file names that are no UTF-8. Bytes are advised only where they are taken."""
+    for check, advice in ((octets, r"os\.fsencode"), (text, "valid text")):
+        with pytest.raises(InvalidError, match=f"position 1 .*{advice}"):
             check("a\udc80", "key")
 
 
