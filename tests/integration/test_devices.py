@@ -146,6 +146,7 @@ def test_the_command_line_reads_what_it_has_printed(cluster, devices, tmp_path):
         assert devices.get(f"copy-{verb}").desired == {"net": "dhcp"}
     (tmp_path / "part").write_text('{"desired": {"a": 1}}')
     assert "whole document" in command(cluster, f"device set x --file {tmp_path}/part -n fleet", 2)["error"]
+    assert "desired/net/mtu:" in command(cluster, "device set x net/mtu=1e999 -n fleet", 2)["error"]
     assert "unset" in command(cluster, "device set original net/mtu=null -n fleet", 2)["error"]
 
 

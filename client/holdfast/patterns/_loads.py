@@ -30,7 +30,7 @@ CLAIM_MS: Final = 3000
 OUTAGE_MS: Final = 1000
 """After the cluster has failed to answer, it is left out for so long."""
 PROBE_WAIT_S: Final = 0.05
-"""Then a caller waits so long to learn whether it is back."""
+"""How long a caller then waits for the read that probes the cluster."""
 _MISTAKES: Final = frozenset(
     {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
 )
@@ -107,11 +107,12 @@ class Loads:
     ) -> Filled:
         """Loads a key that was missing, or waits for the process that does. Raises LoadError.
 
-        missed: a read without a usable value. It saves the first one here; if it is outdated, the mark fails.
+        missed: the caller's read, which replaces the first one here. If it is outdated, the mark fails.
         """
         for pause in pauses(2 * self._source.timeout_s + 2 * CLAIM_MS / 1000):
             moment = next(self.moments)
-            found, missed = await self.read(key) if missed is None else missed, None
+            found = await self.read(key) if missed is None else missed
+            missed = None
             if found is not None and is_usable(found):
                 return Filled(found, moment)
             if refusal := self._source.refusal(key):

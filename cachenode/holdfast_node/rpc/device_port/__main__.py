@@ -10,7 +10,7 @@ import socket
 import sys
 
 NICE = 10
-"""The node comes first: its other callers then do not wait for the fleet when the cores are full."""
+"""A lower priority than the node, so its other callers do not wait for the fleet on full cores."""
 GC_THRESHOLDS = 20_000, 5, 200
 """As in a node: with the default ones, the collector would scan the waiting calls again and again."""
 _SET_PARENT_DEATH_SIGNAL = 1  # linux/prctl.h
@@ -18,10 +18,7 @@ _SET_PARENT_DEATH_SIGNAL = 1  # linux/prctl.h
 
 def main() -> None:
     """Ends the process without any cleanup, so that its port is free at once."""
-    for number in (
-        signal.SIGTERM,
-        signal.SIGINT,
-    ):  # they are meant for the node, which then stops this process
+    for number in (signal.SIGTERM, signal.SIGINT):  # the node handles them, and stops this process
         signal.signal(number, signal.SIG_IGN)
     ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)  # a frozen process would keep the port
     import uvloop

@@ -12,6 +12,8 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
+from holdfast.errors import HoldfastError
+
 from holdfast_node.rpc.devices.admission import BATCH_MAX, ReturnTimes
 
 WINDOW: Final = 2 * BATCH_MAX
@@ -21,6 +23,7 @@ PATIENCE: Final = 0.75
 """The share of its timeout that a call may wait here."""
 FIRST_CALL_S: Final = 0.002
 PACE_CALLS, PACES = 256, 32
+"""The pace is measured over 256 calls, and the last 32 measurements are kept."""
 
 
 class Backlog:
@@ -75,6 +78,6 @@ class Backlog:
             self._pace_began = self._now()
         self._pace_calls += 1
 
-    def _refusal(self) -> Exception:
-        # Those that return must find the backlog nearly served, not empty.
+    def _refusal(self) -> HoldfastError:
+        # Half of the backlog, so that the first devices return before it is empty.
         return self._times.refusal(len(self._waiting) // 2, min(self._paces))

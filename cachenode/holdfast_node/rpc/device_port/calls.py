@@ -43,7 +43,7 @@ class Handlers:
         async def unguarded(details: Any) -> Any:
             return next(filter(None, (each.service(details) for each in self._services)), None)
 
-        return await self._guard.intercept_service(unguarded, _Details(method))  # type: ignore[arg-type]
+        return await self._guard.intercept_service(unguarded, _Details(method))  # type: ignore[arg-type]  # has its fields
 
 
 class _AbortError(Exception):

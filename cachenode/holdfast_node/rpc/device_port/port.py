@@ -115,7 +115,7 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
             self._link.frame().refused += 1
             status = errors.code_of(busy), errors.message_of(busy), errors.trailers(busy)
         try:
-            return await context.abort(*status)  # type: ignore[no-any-return]
+            return await context.abort(*status)  # type: ignore[no-any-return]  # it always raises
         finally:
             del context  # see rpc/interceptors.py
 

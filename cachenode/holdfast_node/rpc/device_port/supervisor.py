@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final
 
 from holdfast.errors import Reason
@@ -79,7 +80,7 @@ class _Process:
         self.problem = self.problem or frame.problem
         for call in frame.calls:
             calls[call.id] = relayed = RelayedCall(call, self.link, self._handlers)
-            relayed.task.add_done_callback(lambda _, number=call.id: calls.pop(number))  # type: ignore[misc]
+            relayed.task.add_done_callback(partial(calls.pop, call.id))
         for number in filter(calls.__contains__, frame.written):
             calls[number].on_written()
         for number in filter(calls.__contains__, frame.cancelled):

@@ -6,8 +6,10 @@ import json
 import re
 import sys
 from decimal import Decimal
+from functools import reduce
+from operator import getitem
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -49,7 +51,7 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
             )
         if text == "null" and len(path_of(path)) > 1:  # as a patch, it would put objects above it
             raise click.UsageError(f"delete {path!r} with `holdfast device unset`, or give the patch as JSON")
-        patches.put(patch, path_of(path), _value(section, patches.printable(path), text))
+        patches.put(patch, path_of(path), _value(section, path_of(path), text))
     return patch or None
 
 
@@ -73,7 +75,8 @@ def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
     return inner
 
 
-def _value(section: str, path: str, text: str) -> Any:
+def _value(section: str, names: patches.Path, text: str) -> Any:
+    path = patches.where(names)
     if text in {"True", "False", "None"}:
         raise click.UsageError(f"{path}: write true, false or null, or '\"{text}\"' for text")
     is_number = _NUMBER.fullmatch(text)
@@ -83,7 +86,10 @@ def _value(section: str, path: str, text: str) -> Any:
         json.loads(text)
     except (ValueError, RecursionError) as problem:
         raise click.UsageError(f"{path}: is not JSON ({problem}); put text in double quotes") from None
-    (value,) = _parsed(f"{{{json.dumps(path.rpartition('/')[2])}:{text}}}", section).values()
+    nested = "".join(f"{{{json.dumps(name)}:" for name in names) + text + "}" * len(names)
+    value = reduce(
+        getitem, names, cast("Any", _parsed(nested, section))
+    )  # so that errors have the whole path
     if is_number and text not in {
         str(value),
         f"{Decimal(str(value)):f}",
