@@ -33,7 +33,7 @@ class Placement:
         for node in self._cluster.nodes.values():
             if not node.is_running():
                 continue
-            channel = self._channels.setdefault(node.address, grpc.insecure_channel(node.address))
+            channel = self._channels.setdefault(node.address, node.channel())
             try:
                 return getattr(placement_pb2_grpc.PlacementStub(channel), verb)(request, timeout=5)
             except grpc.RpcError as failure:
@@ -75,7 +75,7 @@ class Placement:
         for node in self._cluster.nodes.values():
             if not node.is_running():
                 continue
-            channel = self._channels.setdefault(node.address, grpc.insecure_channel(node.address))
+            channel = self._channels.setdefault(node.address, node.channel())
             stub = placement_pb2_grpc.PlacementStub(channel)
             try:
                 known = stub.GetMap(pb.GetMapRequest(), timeout=5).placement
@@ -115,7 +115,7 @@ class Placement:
         """Whether all nodes have the same map, and exactly the replicas that it names."""
         maps, hosted = set(), set()
         for node in self._cluster.nodes.values():
-            channel = self._channels.setdefault(node.address, grpc.insecure_channel(node.address))
+            channel = self._channels.setdefault(node.address, node.channel())
             stub = placement_pb2_grpc.PlacementStub(channel)
             entries = stub.GetMap(pb.GetMapRequest(), timeout=5).map.shards
             maps.add(tuple((s.group, s.start, s.end, tuple(r.node for r in s.replicas)) for s in entries))

@@ -142,6 +142,29 @@ def broken_calls(then: str, now: str) -> Iterator[str]:
         yield "it does not take any named argument now"
 
 
+def differences(stored: Any, found: Any, *, may_grow: bool = False) -> dict[str, str]:
+    """Path -> what differs there. may_grow: `found` may have more keys, as the JSON of a later version."""
+    then, now = dict(_facts(stored)), dict(_facts(found))
+    return {
+        place: f"stored {then.get(place, 'nothing')}, found {now.get(place, 'nothing')}"
+        for place in (then if may_grow else {**then, **now})
+        if then.get(place) != now.get(place)
+    }
+
+
+def _facts(value: Any, place: str = "") -> Iterator[tuple[str, str]]:
+    """Each value with its path, so that a failure names the key, the change or the shard."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield from _facts(inner, f"{place} {key}")
+    elif isinstance(value, list) and any(isinstance(inner, dict | list) for inner in value):
+        yield f"{place} length".strip(), str(len(value))
+        for number, inner in enumerate(value):
+            yield from _facts(inner, f"{place} {number}")
+    else:
+        yield place.strip(), repr(value)
+
+
 def broken_output(then: Mapping[str, Any], now: Mapping[str, Any]) -> Iterator[str]:
     """Like `broken`, for what `output.py` describes.
 

@@ -7,6 +7,7 @@ them would take half a minute.
 from __future__ import annotations
 
 import json
+import shlex
 import signal
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import grpc
+import pytest
 from click.testing import CliRunner, Result
 
 from tests.integration.process_cluster import eventually
@@ -87,6 +89,9 @@ KEYS: Final = (
     Step("watch a/ --snapshot --count 2"),
     Step("del a/loaded --previous"),
     Step("del a/missing"),
+    Step("txn - --dry-run", TXN),
+    Step("load - --format jsonl --dry-run", ROW),
+    Step("del --prefix a/ --dry-run"),
     Step("del --prefix a/"),
     Step("bench --count 20 --callers 2 --keys 5 --processes 1 --warmup 0"),
 )
@@ -124,6 +129,10 @@ CLUSTER: Final = (
     Step("plan limits"),
     Step("plan pause --all --dry-run"),
     Step("plan resume --all --dry-run"),
+    Step("cluster upgrade"),
+    Step("cluster upgrade --finalize"),
+    Step("shard top --keys --over 0"),
+    Step("auth enable", case="without TLS"),
     Step("nonsense"),
 )
 # `solo` has one replica, which can move. The cluster ends after these.
@@ -136,12 +145,88 @@ STOPPED: Final = (
     Step("wal dump {data} --group 3"),
     Step("node reset --data {data} --dry-run"),
 )
+# These run on one node with TLS and rights.
+SECURED: Final = (
+    Step("role create reader"),
+    Step("role create reader", case="again"),
+    Step("role grant reader read write -n default --prefix a/"),
+    Step("role revoke reader write -n default --prefix a/"),
+    Step("role show reader"),
+    Step("role show nobody"),
+    Step("role list"),
+    Step("user create ann --role reader"),
+    Step("user grant ann monitor"),
+    Step("user revoke ann monitor"),
+    Step("user show ann"),
+    Step("user show nobody"),
+    Step("user list"),
+    Step("token create ann --ttl 1h --description test"),
+    Step("token list"),
+    Step("token show {token}"),
+    Step("auth namespace default --authors --audit-writes --refuse-after 1h"),
+    Step("auth status"),
+    Step("auth whoami"),
+    Step("auth whoami --token-file {folder}/wrong.token"),
+    Step("put b/1 first"),
+    Step("put b/1 second --ttl 1h"),
+    Step("history b/1"),
+    Step("namespace create lamps --hashed --noevict"),
+    Step("device schema --file - -n lamps", '{"properties": {"level": {"maximum": 100}}}'),
+    Step("device schema -n lamps"),
+    Step("device set lamp level=80 old=1 --label site=oslo -n lamps"),
+    Step("device set lamp level=101 -n lamps"),
+    Step("device set lamp level=1 --if-revision 99 -n lamps"),
+    Step("device unset lamp old -n lamps"),
+    Step("device sync lamp level=40 -n lamps"),
+    Step("device show lamp -n lamps"),
+    Step("device show missing -n lamps"),
+    Step("device list -n lamps"),
+    Step("device list --count -n lamps"),
+    Step("device history lamp -n lamps"),
+    Step("device delete lamp -n lamps"),
+    Step("device delete missing -n lamps"),
+    Step("device schema --remove -n lamps"),
+    Step("simulate-devices --devices 2 --duration 1s -n lamps"),
+    Step("warm --file {folder}/rows.jsonl --ttl 1h"),
+    Step("shell", "get b/1\n"),
+    Step("backup create {folder}/backups"),
+    Step("backup list {folder}/backups"),
+    Step("backup verify {folder}/backups"),
+    Step("backup verify {folder}/dev"),
+    Step("backup restore {folder}/backups -n default --as copy --dry-run"),
+    Step("backup restore {folder}/backups -n default --as copy"),
+    Step("backup restore {folder}/backups -n default"),
+    Step("backup restore --abort"),
+    Step("user delete ann"),
+    Step("role delete reader"),
+    Step("auth disable"),
+    Step("token revoke {token}"),
+    Step("token delete {token}"),
+    Step("auth enable"),
+)
+# These need no cluster.
+LOCAL: Final = (
+    Step("certs ca --dir {folder}/own"),
+    Step("certs node --id 1 localhost --dir {folder}/own"),
+    Step("certs client ann --dir {folder}/own"),
+    Step("certs client ann --dir {folder}/own", case="again"),
+    Step("certs renew ann --dir {folder}/own"),
+    Step("certs show --dir {folder}/own"),
+    Step("certs ca --rotate --dir {folder}/own"),
+    Step("context add one --endpoints {endpoints} --namespace lamps"),
+    Step("context use one"),
+    Step("context show one"),
+    Step("context show missing"),
+    Step("context list"),
+    Step("context rename one two"),
+    Step("context remove two"),
+)
 
 
 def describe() -> Described:
     """Command line -> exit code and JSON. HTTP path -> status and type. RPC -> whether it is served."""
     with tempfile.TemporaryDirectory() as folder:
-        with serving(Path(folder)) as said:
+        with serving(Path(folder), "--nodes", "2", "--split-at", "m") as said:
             endpoints = ",".join(node["address"] for node in said["nodes"])
             found = {"holdfast dev": {"exit": 0, "json": shape(said)}}
             found |= {_name(step): _run(step, endpoints) for step in KEYS}
@@ -154,7 +239,23 @@ def describe() -> Described:
             found |= _methods(said["nodes"][0]["address"])
         data = {"data": f"{folder}/node-1/data"}
         found |= {_name(step): _run(step, "", data) for step in STOPPED}
-    return {**found, "holdfast put, outcome unknown": {"exit": _exit_code_of_unknown()}}
+    return {**found, **_secured(), "holdfast put, outcome unknown": {"exit": _exit_code_of_unknown()}}
+
+
+def _secured() -> Described:
+    with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
+        places = {"folder": folder}
+        Path(folder, "rows.jsonl").write_text(ROW)
+        Path(folder, "wrong.token").write_text("wrong")
+        with serving(Path(folder, "dev"), "--nodes", "1", "--secure") as said, patch.context() as client:
+            client.setenv("HOLDFAST_TLS_CA", said["tls_ca"])
+            client.setenv("HOLDFAST_TOKEN", said["token"])
+            endpoints = places["endpoints"] = said["nodes"][0]["address"]
+            places["token"] = json.loads(_invoke(Step("token create admin"), endpoints).stdout)["id"]
+            found = {"holdfast dev --secure": {"exit": 0, "json": shape(said)}}
+            found |= {_name(step): _run(step, endpoints, places) for step in SECURED}
+        patch.setenv("HOLDFAST_CONFIG", f"{folder}/contexts.toml")
+        return found | {_name(step): _run(step, "", places) for step in LOCAL}
 
 
 def _name(step: Step) -> str:
@@ -221,9 +322,11 @@ def _exit_code_of_unknown() -> int:
 
 
 @contextmanager
-def serving(folder: Path) -> Iterator[Any]:
-    """Runs a cluster of two nodes and yields the document of `holdfast dev -o json`."""
-    command = [sys.executable, "-m", "holdfast.cli", "dev", "--nodes", "2", "--split-at", "m", "-o", "json"]
+def serving(folder: Path, *options: str) -> Iterator[Any]:
+    """Runs a cluster of up to two nodes and yields the document of `holdfast dev -o json`."""
+    from holdfast import cli as command_line  # a release has it under another name
+
+    command = [sys.executable, "-m", command_line.__name__, "dev", *options, "-o", "json"]
     command += ["--base-port", str(free_base_port(2)), "--data", str(folder)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
         assert running.stdout is not None
@@ -236,7 +339,9 @@ def serving(folder: Path) -> Iterator[Any]:
 
 def _run(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyType({})) -> Described:
     done = _invoke(step, endpoints, places)
-    return {"exit": done.exit_code} | ({"json": _parsed(done.stdout)} if done.stdout else {})
+    last_error = done.stderr.strip().rpartition("\n")[2]
+    printed = done.stdout or (last_error if done.exit_code and last_error.startswith("{") else "")
+    return {"exit": done.exit_code} | ({"json": _parsed(printed)} if printed else {})
 
 
 def _invoke(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyType({})) -> Result:
@@ -245,7 +350,7 @@ def _invoke(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxy
 
     options = Options()
     options.given["timeout_s"] = TIMEOUT_S
-    words = [*step.line.format(**places).split(), "-o", "json"]
+    words = [*shlex.split(step.line.format(**places)), "-o", "json"]
     return CliRunner().invoke(
         root, words, input=step.stdin, env={"HOLDFAST_ENDPOINTS": endpoints}, obj=options
     )

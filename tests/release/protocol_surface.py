@@ -32,8 +32,8 @@ def describe() -> Described:
             for file in files
             for service in file.services_by_name.values()
         },
-        "messages": {m.full_name: {field.name: _field(field) for field in m.fields} for m in messages},
-        "enums": {e.full_name: _values(e) for e in enums},
+        "messages": {m.full_name: {field.name: field_of(field) for field in m.fields} for m in messages},
+        "enums": {e.full_name: values_of(e) for e in enums},
     }
 
 
@@ -50,7 +50,7 @@ def _method(method: MethodDescriptor) -> Described:
     }
 
 
-def _field(field: FieldDescriptor) -> Described:
+def field_of(field: FieldDescriptor) -> Described:
     of = field.message_type or field.enum_type
     found: Described = {"number": field.number, "type": of.full_name if of else TYPES[field.type]}
     if field.is_repeated:
@@ -65,5 +65,5 @@ def _field(field: FieldDescriptor) -> Described:
     return found
 
 
-def _values(kind: EnumDescriptor) -> dict[str, int]:
+def values_of(kind: EnumDescriptor) -> dict[str, int]:
     return {value.name: value.number for value in kind.values}

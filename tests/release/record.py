@@ -1,4 +1,4 @@
-"""Records what a release offers, with that release's own code: `python -m tests.release.record 5b9dee7`.
+"""Records what a release offers, with that release's own code: `python -m tests.release.record COMMIT`.
 
 Tests compare today's code with the record in tests/release/surfaces/COMMIT. A record is never overwritten,
 because a release does not change. A later release may add its own record.
@@ -7,16 +7,20 @@ because a release does not change. A later release may add its own record.
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from tests.release import command_surface, node_surface, output, protocol_surface, sdk_surface
-from tests.repo.sources import PACKAGES, ROOT
+from tests.release import (
+    command_surface,
+    format_surface,
+    node_surface,
+    output,
+    protocol_surface,
+    released,
+    sdk_surface,
+)
 
 SURFACES: Final = Path(__file__).parent / "surfaces"
 WIDTH: Final = 110
@@ -30,6 +34,8 @@ PARTS: Final[Mapping[str, Callable[[], dict[str, Any]]]] = {
 
 OUTPUT: Final = "output"
 """The only part that needs a running cluster."""
+FORMATS: Final = "formats"
+"""The only part that may not grow, unless the feature level does."""
 
 
 def path_of(release: str, part: str) -> Path:
@@ -70,7 +76,7 @@ def read(release: str, part: str) -> dict[str, Any]:
 
 def describe_installed(release: str) -> None:
     """Records the code that Python imports. Existing records are kept."""
-    for part, describe in {**PARTS, OUTPUT: output.describe}.items():
+    for part, describe in {**PARTS, OUTPUT: output.describe, FORMATS: format_surface.describe}.items():
         if path_of(release, part).exists():
             continue
         write(release, part, sdk_surface.describe(own_names_only=True) if part == "sdk" else describe())
@@ -82,17 +88,7 @@ def main() -> None:
     if rest:
         describe_installed(release)
         return
-    with tempfile.TemporaryDirectory() as folder:
-        environment = {**os.environ, "PYTHONPATH": checkout(release, Path(folder))}
-        command = [sys.executable, "-m", "tests.release.record", release, "installed"]
-        subprocess.run(command, cwd=ROOT, env=environment, check=True)
-
-
-def checkout(commit: str, folder: Path) -> str:
-    """Extracts the packages of a commit into a folder. Returns the PYTHONPATH for them."""
-    archive = subprocess.run(["git", "archive", commit, *PACKAGES], cwd=ROOT, check=True, capture_output=True)
-    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
-    return os.pathsep.join(str(folder / top) for top in PACKAGES)
+    released.run(release, "tests.release.record", release, "installed")
 
 
 if __name__ == "__main__":

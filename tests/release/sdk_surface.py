@@ -8,6 +8,7 @@ promised, its value is not.
 from __future__ import annotations
 
 import ast
+import builtins
 import enum
 import inspect
 import textwrap
@@ -26,6 +27,8 @@ PUBLIC_MODULES = (
     "holdfast.client",
     "holdfast.blocking",
     "holdfast.watch",
+    "holdfast.patterns",
+    "holdfast.devices",
 )
 # Special methods for `with`, `for` and `in`, and their async versions.
 PROTOCOLS = (
@@ -49,7 +52,20 @@ def describe(*, own_names_only: bool = False) -> Described:
         module = import_module(name)
         names = _own_names(module) if own_names_only else _all_names(module)
         found[name] = {n: _described(getattr(module, n)) for n in sorted(names)}
+    if own_names_only:
+        _forget_private_bases(found)
     return found
+
+
+def _forget_private_bases(found: Described) -> None:
+    """A base class that no program can name is not promised."""
+    known = {*vars(builtins), *vars(enum), *(name for names in found.values() for name in names)}
+    for names in found.values():
+        for described in names.values():
+            if "bases" in described:
+                described["bases"] = [base for base in described["bases"] if base in known]
+                if not described["bases"]:
+                    del described["bases"]
 
 
 def _all_names(module: ModuleType) -> set[str]:
@@ -68,8 +84,8 @@ def _is_ours(thing: Any) -> bool:
 
 
 def _own_names(module: ModuleType) -> set[str]:
-    """Public names that a module defines, without type variables."""
-    names: set[str] = set()
+    """Public names that a module defines or exports, without type variables."""
+    names: set[str] = set(getattr(module, "__all__", ()))
     for node in ast.parse(inspect.getsource(module)).body:
         match node:
             case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef():
@@ -128,6 +144,7 @@ def _class(kind: type) -> Described:
     methods = {name for name in names if inspect.isroutine(getattr(kind, name))}
     found["methods"] = {name: signature(getattr(kind, name)) for name in sorted(methods)}
     attributes = names - methods | {name for base in ours for name in _assigned(base)}
+    attributes |= {name for base in ours for name in inspect.get_annotations(base) if name[0] != "_"}
     found["attributes"] = sorted(attributes - set(found.get("fields", ())))
     found["protocols"] = [name for name in PROTOCOLS if any(name in vars(base) for base in ours)]
     return {name: value for name, value in found.items() if value or name == "call"}

@@ -1,14 +1,15 @@
-"""Creates data directories with the nodes of a release: `python -m tests.release.store 5b9dee7`.
+"""Creates data directories with the nodes of a release: `python -m tests.release.store COMMIT`.
 
-It writes stored/COMMIT.tar.xz, three data directories after kill -9 of all nodes, and
-stored/COMMIT.json, the data that the release itself reads from them. Neither is ever overwritten.
+It writes three files into stored/, and never overwrites them:
+
+    COMMIT.tar.xz          three data directories after kill -9 of all nodes
+    COMMIT.backup.tar.xz   a backup from just before
+    COMMIT.json            the data that the release itself reads from the directories
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -21,20 +22,11 @@ from holdfast.types import Mark, MarkKind
 from holdfast.v1 import placement_pb2 as pb
 
 from tests.integration.placement_calls import Placement
-from tests.integration.process_cluster import eventually, verified
-from tests.release.record import as_text, checkout
-from tests.release.stored_cluster import (
-    NAMESPACES,
-    STORED,
-    WITHIN_S,
-    Found,
-    StoredCluster,
-    alone_on_the_ports,
-    find,
-    part_of,
-    write,
-)
-from tests.repo.sources import ROOT
+from tests.integration.process_cluster import ProcessCluster, eventually, verified
+from tests.integration.secured_cluster import all_connected, command
+from tests.release import released, stored_services
+from tests.release.record import as_text
+from tests.release.stored_cluster import NAMESPACES, STORED, WITHIN_S, Found, find, part_of, secured, write
 
 KIB = 1024
 LEDGER = pb.Namespace(name="ledger", eviction=pb.Namespace.EVICTION_NOEVICT, replicas=2, strict_ttl=True)
@@ -45,7 +37,7 @@ SMALL = pb.Namespace(name="small", budget_bytes=KIB * KIB)
 class Writer:
     """Fills the cluster and keeps what a program would save for its next run."""
 
-    def __init__(self, cluster: StoredCluster, placement: Placement) -> None:
+    def __init__(self, cluster: ProcessCluster, placement: Placement) -> None:
         self._cluster = cluster
         self._placement = placement
         self.saved: Found = {"tokens": [], "points": [], "last": {}, "resume": ""}
@@ -85,7 +77,7 @@ class Writer:
             self.saved["points"].append([name, points])
             if name == "default":  # as `holdfast watch --resume FILE` stores them
                 with tempfile.TemporaryDirectory() as folder:
-                    write_points(Path(folder) / "resume", watch.points)
+                    write_points(Path(folder) / "resume", watch.points, "all keys in default")
                     self.saved["resume"] = (Path(folder) / "resume").read_text()
             self.saved["tokens"].append([name, client.token.hex()])
 
@@ -121,31 +113,77 @@ class Writer:
         eventually(self._placement.everywhere_the_same, "every node goes by the new map")
 
 
+class UnusedPorts(ProcessCluster):
+    """Nodes may call the addresses in their data, so these are ports on which no test listens."""
+
+    def address(self, node: int) -> str:
+        return f"127.0.0.1:{1980 + node}"
+
+    def http(self, node: int) -> str:
+        return f"127.0.0.1:{1990 + node}"
+
+
 def make(release: str) -> None:
     """Runs the nodes that Python imports."""
-    with tempfile.TemporaryDirectory() as folder, alone_on_the_ports():
-        cluster = StoredCluster(Path(folder))
-        placement = Placement(cluster)
+    with tempfile.TemporaryDirectory() as folder, secured(Path(folder), kind=UnusedPorts) as cluster:
+        placement, backups = Placement(cluster), Path(folder) / "backups"
         try:
-            cluster.start(init=True)
-            placement.pause()
-            writer = Writer(cluster, placement)
-            asyncio.run(writer.run())
+            saved = _fill(cluster, placement)
+            command(cluster, f"backup create {backups}")
+            (backup,) = command(cluster, f"backup list {backups}")
             verified(cluster)
             cluster.close()  # kill -9 of all
-            with tarfile.open(STORED / f"{release}.tar.xz", "x:xz", preset=9) as archive:
-                for node in cluster.nodes:
-                    archive.add(
-                        Path(folder) / f"node-{node}" / "data", f"node-{node}/data", filter=without_owner
-                    )
+            _pack(release, Path(folder), [f"node-{node}/data" for node in cluster.nodes])
+            _pack(f"{release}.backup", backups, [path.name for path in backups.iterdir()])
             cluster.start()
-            found = asyncio.run(find(cluster, writer.saved))
+            found = asyncio.run(find(cluster, saved))
+            services = stored_services.find(cluster, saved["services"])
         finally:
             placement.close()
-            cluster.close()
     about = f"Made by tests/release/store.py with the nodes of {release}, which found this. It never changes."
+    backup = {name: value for name, value in backup.items() if folder not in str(value)}
+    record = {"about": about, "saved": saved, "found": found, "services": services, "backup": backup}
     with (STORED / f"{release}.json").open("x", encoding="utf-8") as file:
-        file.write(as_text({"about": about, "saved": writer.saved, "found": found}) + "\n")
+        file.write(as_text(record) + "\n")
+
+
+def _fill(cluster: ProcessCluster, placement: Placement) -> Found:
+    """Writes into snapshots, and then into the WAL only. Returns what programs would save."""
+    services: Found = {"secrets": {}, "points": {}}
+
+    def write_services(when: str) -> None:
+        services["secrets"] |= stored_services.add_users(cluster, when)
+        writing = stored_services.write(cluster.endpoints, when, services["secrets"])
+        services["points"][when] = asyncio.run(writing)
+
+    def replicas() -> list[Any]:
+        return [each for node in cluster.nodes.values() for each in (*node.placement(), *node.replicas())]
+
+    cluster.module = "tests.release.snapshotting_node"
+    cluster.start(init=True)
+    placement.pause()
+    all_connected(cluster)
+    stored_services.prepare(cluster)
+    write_services("snapshot")
+    verified(cluster)
+    eventually(lambda: all(r.snapshot_index == r.applied_index for r in replicas()), "all is in snapshots")
+    snapshots = {(replica.shard.group, replica.snapshot_index) for replica in replicas()}
+    cluster.close()
+    cluster.module = "holdfast_node"
+    cluster.start()
+    all_connected(cluster)
+    writer = Writer(cluster, placement)
+    asyncio.run(writer.run())
+    write_services("tail")
+    kept = [r for r in replicas() if r.shard.namespace not in NAMESPACES]
+    assert all((r.shard.group, r.snapshot_index) in snapshots for r in kept), "the tail is in a snapshot"
+    return {**writer.saved, "services": services}
+
+
+def _pack(name: str, folder: Path, paths: list[str]) -> None:
+    with tarfile.open(STORED / f"{name}.tar.xz", "x:xz", preset=9) as archive:
+        for path in paths:
+            archive.add(folder / path, path, filter=without_owner)
 
 
 def without_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -161,11 +199,7 @@ def main() -> None:
     if rest:
         make(release)
         return
-    STORED.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder:
-        environment = {**os.environ, "PYTHONPATH": checkout(release, Path(folder))}
-        command = [sys.executable, "-m", "tests.release.store", release, "installed"]
-        subprocess.run(command, cwd=ROOT, env=environment, check=True)
+    released.run(release, "tests.release.store", release, "installed")
 
 
 if __name__ == "__main__":

@@ -8,27 +8,33 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import json
+import tarfile
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+import grpc
 import holdfast
+import pytest
 from holdfast.client import shard_of
 from holdfast.keys import KeyRange
 from holdfast.types import EventKind, Level, Mark, MarkKind, WatchPoint
 from holdfast.units import ORDERED
 from holdfast.v1 import placement_pb2 as pb
 
+from tests.certificates import Certificates, variables
 from tests.integration.placement_calls import Placement
-from tests.integration.process_cluster import ProcessCluster
+from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually
 
 STORED: Final = Path(__file__).parent / "stored"
 NAMESPACES: Final = ("default", "fleet", "ledger", "small")
 SPLITS: Final = ("m",)
 SMALL_FILES: Final = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
-# The nodes' addresses are in the data. Other tests take ports from 12000 on, and the same + 10000 for peers.
+# The data of 5b9dee7 needs its nodes' addresses.
+# Other tests take ports from 12000 on, and the same + 10000 for peers.
 GRPC_PORT, HTTP_PORT = 1960, 1970
 NINE_YEARS_MS: Final = 9 * 365 * 24 * 3600 * 1000
 KIB: Final = 1024
@@ -57,6 +63,73 @@ def alone_on_the_ports() -> Iterator[None]:
     with (Path(tempfile.gettempdir()) / "holdfast-stored-cluster.lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
+
+
+@contextmanager
+def secured(
+    home: Path, nodes: int = 3, kind: type[ProcessCluster] = ProcessCluster
+) -> Iterator[ProcessCluster]:
+    """Nodes with TLS that are not yet started. Meanwhile every client of this process is the user admin.
+
+    The certificates are new each time, so no stored one can expire.
+    """
+    certificates = Certificates(home / "certs")
+    tls = certificates.client("admin")
+    cluster = kind(
+        home, nodes=nodes, splits=SPLITS, extra=SMALL_FILES, environment=variables(certificates.node())
+    )
+    for node in cluster.nodes.values():
+        node.tls = tls
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in variables(tls._asdict()).items():
+            patch.setenv(name, value)
+        try:
+            yield cluster
+        finally:
+            cluster.close()
+
+
+def record_of(release: str) -> Found:
+    """The data that the release saved outside the cluster, and the data that it read from its own nodes."""
+    return {"release": release, **json.loads((STORED / f"{release}.json").read_text(encoding="utf-8"))}
+
+
+def unpack(name: str, folder: Path) -> None:
+    """Extracts a stored archive."""
+    with tarfile.open(STORED / f"{name}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
+        archive.extractall(folder)
+
+
+@contextmanager
+def on_stored_data(release: str, home: Path) -> Iterator[ProcessCluster]:
+    """Nodes with the data of a release that are not yet started."""
+    unpack(release, home)
+    if "services" in record_of(release):  # its nodes can all change their addresses at once
+        with secured(home) as cluster:
+            yield cluster
+        return
+    with alone_on_the_ports():
+        cluster = StoredCluster(home)
+        try:
+            yield cluster
+        finally:
+            cluster.close()
+
+
+def lead_all(placement: Placement, node: NodeProcess) -> None:
+    """Makes the node the leader of every shard of which it has a replica."""
+    for shard in placement.shards():
+        if node.number in [replica.node for replica in shard.replicas]:
+            request = pb.TransferLeaderRequest(group=shard.group, to_node=node.number)
+            eventually(lambda request=request: _transferred(placement, request), f"node {node.number} leads")
+
+
+def _transferred(placement: Placement, request: pb.TransferLeaderRequest) -> bool:
+    try:
+        return bool(placement.ask("TransferLeader", request).leader == request.to_node)
+    except grpc.RpcError:  # an election is running, or the node has just started
+        return False
 
 
 def text(data: bytes | None) -> str | None:
@@ -167,7 +240,11 @@ def point_of(group: int, revision: int, start: str, end: str) -> WatchPoint:
 
 
 def placement_of(cluster: ProcessCluster) -> Found:
-    """The data of the placement group: map, namespaces, nodes, planner settings and past plans."""
+    """The data of the placement group: map, namespaces, nodes, planner settings and past plans.
+
+    Nodes that have moved are not described by their address.
+    """
+    has_moved = cluster.nodes[1].tls is not None
     placement = Placement(cluster)
     try:
         shards = placement.shards()
@@ -187,7 +264,9 @@ def placement_of(cluster: ProcessCluster) -> Found:
             [n.name, n.budget_bytes, n.eviction, n.strict_ttl, n.replicas, n.unit_parts, n.hashed]
             for n in namespaces
         ],
-        "nodes": [[n.id, n.address, n.incarnation, n.weight, dict(n.labels)] for n in nodes],
+        "nodes": [
+            [n.id, "" if has_moved else n.address, n.incarnation, n.weight, dict(n.labels)] for n in nodes
+        ],
         "plans": [[plan.id, plan.kind, plan.phase] for plan in plans],
     }
 

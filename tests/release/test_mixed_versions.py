@@ -7,22 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import grpc
 import holdfast
 import pytest
-from holdfast.v1 import placement_pb2 as pb
 
 from tests.integration.command_line import Holdfast
 from tests.integration.placement_calls import Placement
-from tests.integration.process_cluster import NodeProcess, eventually, verified
-from tests.release.record import checkout
-from tests.release.stored_cluster import NAMESPACES, STORED, StoredCluster, alone_on_the_ports, write
-from tests.repo.sources import ROOT
+from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, verified
+from tests.release.released import environment as environment_of
+from tests.release.released import require
+from tests.release.stored_cluster import NAMESPACES, lead_all, on_stored_data, write
 
 RELEASE = "5b9dee7"
 
@@ -30,47 +26,21 @@ RELEASE = "5b9dee7"
 @pytest.fixture
 def released(tmp_path: Path) -> dict[str, str]:
     """The environment in which Python imports the release."""
-    found = subprocess.run(["git", "cat-file", "-e", RELEASE], cwd=ROOT, capture_output=True, check=False)
-    if found.returncode:
-        pytest.skip(f"this checkout does not have the commit {RELEASE}")
-    folder = tmp_path / "released"
-    folder.mkdir()
-    return {**os.environ, "PYTHONPATH": checkout(RELEASE, folder)}
+    require(RELEASE)
+    return {**os.environ, **environment_of(RELEASE, tmp_path / "released")}
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[StoredCluster]:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
     """The release's data, without running nodes."""
-    with alone_on_the_ports():
-        found = StoredCluster(tmp_path)
-        with tarfile.open(STORED / f"{RELEASE}.tar.xz") as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
-            archive.extractall(tmp_path)
-        try:
-            yield found
-        finally:
-            found.close()
-
-
-def lead_all(placement: Placement, node: NodeProcess) -> None:
-    """Makes the node the leader of every shard of which it has a replica."""
-    for shard in placement.shards():
-        if node.number in [replica.node for replica in shard.replicas]:
-            request = pb.TransferLeaderRequest(group=shard.group, to_node=node.number)
-            eventually(lambda request=request: transferred(placement, request), f"node {node.number} leads")
-
-
-def transferred(placement: Placement, request: pb.TransferLeaderRequest) -> bool:
-    try:
-        return bool(placement.ask("TransferLeader", request).leader == request.to_node)
-    except grpc.RpcError:  # an election is running, or the node has just started
-        return False
+    with on_stored_data(RELEASE, tmp_path) as found:
+        yield found
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 def test_nodes_of_two_versions_replicate_the_same_state(
-    cluster: StoredCluster, released: dict[str, str]
+    cluster: ProcessCluster, released: dict[str, str]
 ) -> None:
     """After each step of an upgrade and a downgrade, the replaced node leads and all replicas are equal."""
     today = cluster.environment
@@ -94,7 +64,7 @@ def test_nodes_of_two_versions_replicate_the_same_state(
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
-    cluster: StoredCluster, released: dict[str, str]
+    cluster: ProcessCluster, released: dict[str, str]
 ) -> None:
     """A refused finalization leaves the way back open. Tokens of the release stay valid afterwards."""
     today, one, last = cluster.environment, cluster.nodes[1], cluster.nodes[max(cluster.nodes)]

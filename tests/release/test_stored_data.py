@@ -7,85 +7,57 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import holdfast
 import pytest
 
 from tests.integration.command_line import Holdfast
-from tests.integration.process_cluster import verified
-from tests.release.stored_cluster import (
-    NAMESPACES,
-    STORED,
-    Found,
-    StoredCluster,
-    alone_on_the_ports,
-    find,
-    keys_of,
-)
+from tests.integration.process_cluster import ProcessCluster, verified
+from tests.release import released, stored_services
+from tests.release.comparing import differences
+from tests.release.stored_cluster import NAMESPACES, STORED, Found, find, keys_of, on_stored_data, record_of
 
 RELEASES = sorted(path.stem for path in STORED.glob("*.json"))
 
 
 @pytest.fixture(scope="module", params=RELEASES)
 def record(request: pytest.FixtureRequest) -> Found:
-    """The data that the release saved outside the cluster, and the data that it read from its own nodes."""
-    found: Found = json.loads((STORED / f"{request.param}.json").read_text(encoding="utf-8"))
-    return {"release": request.param, **found}
+    return record_of(request.param)
 
 
 @pytest.fixture(scope="module")
-def cluster(record: Found, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoredCluster]:
+def cluster(record: Found, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """Today's nodes on the release's data."""
-    home = tmp_path_factory.mktemp("stored")
-    with alone_on_the_ports():
-        found = StoredCluster(home)
-        with tarfile.open(STORED / f"{record['release']}.tar.xz") as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
-            archive.extractall(home)
-        try:
-            found.start()
-            yield found
-        finally:
-            found.close()
+    with on_stored_data(record["release"], tmp_path_factory.mktemp("stored")) as found:
+        found.start()
+        yield found
 
 
 @pytest.fixture(scope="module")
-def found(cluster: StoredCluster, record: Found) -> Found:
+def found(cluster: ProcessCluster, record: Found) -> Found:
     """The data that today's code reads."""
-    return asyncio.run(find(cluster, record["saved"]))
+    found = asyncio.run(find(cluster, record["saved"]))
+    if "services" in record:
+        found["services"] = stored_services.find(cluster, record["saved"]["services"])
+    return found
 
 
 @pytest.mark.parametrize("what", ["placement", "keys", "scans", "sessions", "events"])
 def test_everything_stored_is_found(record: Found, found: Found, what: str) -> None:
     """Every key with value, revision and deadline, and every change after a saved point, in order."""
-    stored, seen = dict(facts(record["found"][what])), dict(facts(found[what]))
-    differing = {
-        place: f"stored {stored.get(place, 'nothing')}, found {seen.get(place, 'nothing')}"
-        for place in {**stored, **seen}
-        if stored.get(place) != seen.get(place)
-    }
-
-    assert differing == {}
+    assert differences(record["found"][what], found[what]) == {}
 
 
-def facts(value: Any, place: str = "") -> Iterator[tuple[str, str]]:
-    """Each value with its path, so that a failure names the key, the change or the shard."""
-    if isinstance(value, dict):
-        for key, inner in value.items():
-            yield from facts(inner, f"{place} {key}")
-    elif isinstance(value, list) and any(isinstance(inner, dict | list) for inner in value):
-        for number, inner in enumerate(value):
-            yield from facts(inner, f"{place} {number}")
-    else:
-        yield place.strip(), repr(value)
+def test_rights_authors_documents_cached_values_and_columns_are_found(record: Found, found: Found) -> None:
+    """Those in snapshots, and those that are only in the WAL. 5b9dee7 had none of them."""
+    for what, stored in record.get("services", {}).items():
+        assert differences(stored, found["services"][what], may_grow=what in ("access", "authors")) == {}
 
 
 def test_a_watch_continues_from_a_saved_resume_file(
-    cluster: StoredCluster, record: Found, tmp_path: Path
+    cluster: ProcessCluster, record: Found, tmp_path: Path
 ) -> None:
     """`holdfast watch --resume FILE` prints the changes after the points in the release's file."""
     file = tmp_path / "resume"
@@ -100,7 +72,23 @@ def test_a_watch_continues_from_a_saved_resume_file(
     assert sorted(line["key"] for line in printed.lines()) == sorted(change[1] for change in changes)
 
 
-def test_new_writes_continue_the_stored_data(cluster: StoredCluster, record: Found, found: Found) -> None:
+def test_the_released_sdk_works_with_todays_nodes(
+    cluster: ProcessCluster, record: Found, found: Found
+) -> None:
+    """It writes with tokens, columns, `Cached` and `devices`, and then reads what today's SDK reads."""
+    if "services" not in record:
+        pytest.skip("this release had none of these")
+    released.require(record["release"])
+    saved = record["saved"]["services"]
+
+    printed = released.run(record["release"], stored_services.__name__, cluster.endpoints, json.dumps(saved))
+
+    read = asyncio.run(stored_services.read(cluster.endpoints, saved))
+    assert differences(json.loads(printed), read) == {}
+    assert read["columns"]["tail/column/0"][1] > found["services"]["columns"]["tail/column/0"][1]
+
+
+def test_new_writes_continue_the_stored_data(cluster: ProcessCluster, record: Found, found: Found) -> None:
     """They get the next revisions. After another kill of all nodes, old and new keys can be read."""
 
     async def write() -> None:

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_chaos.cluster import releases
+from holdfast_node.feature_levels import LEVEL_MAX
 
 from tests.integration.chaos_runs import proofs_of_valid_run
-
-RELEASE = "5b9dee7"
+from tests.release import released
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path):
+@pytest.mark.parametrize(("release", "level"), [("5b9dee7", 0), ("b4bf8ea", 3)])
+def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path, release, level):
     """No call fails, every increment counts exactly once, and all replicas have equal digests."""
-    if not releases.exists(RELEASE):
-        pytest.skip(f"this checkout does not have the commit {RELEASE}")
-    steps = "upgrade,downgrade,upgrade,finalize"
+    released.require(release)
+    has_new_level = level < LEVEL_MAX
+    steps = "upgrade,downgrade" + ",upgrade,finalize" * has_new_level
     proofs = proofs_of_valid_run(
-        tmp_path / "run", f"--release {RELEASE} --workload counter --no-errors --nemesis {steps}"
+        tmp_path / "run", f"--release {release} --workload counter --no-errors --nemesis {steps}"
     )
 
-    assert (proofs.count("runs this checkout"), proofs.count("runs the release")) == (6, 3)
-    assert proofs.count("split by programs of the levels [0, 0, 3]") == 2
-    assert proofs.count("split by programs of the levels [0, 3, 3]") == 1
-    assert proofs.count("snapshots: ") >= 3
-    assert proofs.endswith("finalized in all groups")
+    upgrades = 1 + has_new_level
+    assert (proofs.count("runs this checkout"), proofs.count("runs the release")) == (3 * upgrades, 3)
+    splits = [line.partition("levels ")[2] for line in proofs.splitlines() if "split by programs" in line]
+    one_new, one_old = str([level, level, LEVEL_MAX]), str([level, LEVEL_MAX, LEVEL_MAX])
+    assert splits == [one_new, one_old, one_new][: upgrades + 1]
+    assert proofs.count("snapshots: ") >= upgrades + 1
+    assert proofs.endswith("finalized in all groups") == has_new_level

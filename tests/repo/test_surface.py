@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.release import output, record
-from tests.release.comparing import broken, broken_calls, broken_output
+from tests.release import format_surface, output, record
+from tests.release.comparing import broken, broken_calls, broken_output, differences
 
 RELEASES = sorted(path.name for path in record.SURFACES.iterdir())
 WHAT_TO_DO = (
@@ -30,15 +30,36 @@ def test_the_public_interface_of_a_release_still_exists(release: str, part: str)
     assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_output_that_scripts_read_still_exists(release: str) -> None:
-    """A real cluster shows that exit codes, JSON keys and types, and HTTP paths are unchanged."""
-    recorded = record.read(release, record.OUTPUT)
-    found = set(broken_output(recorded, output.describe()))
-    if found:  # a busy machine may refuse a command, but a real difference appears twice
-        found &= set(broken_output(recorded, output.describe()))
+def test_the_output_that_scripts_read_still_exists() -> None:
+    """Real clusters show that exit codes, JSON keys and types, and HTTP paths are unchanged."""
 
-    assert not found, "\n".join((WHAT_TO_DO.format(release), *sorted(found)))
+    def changes() -> set[str]:
+        today = output.describe()
+        return {
+            f"{release}: {sentence}"
+            for release in RELEASES
+            for sentence in broken_output(record.read(release, record.OUTPUT), today)
+        }
+
+    found = changes()
+    if found:  # a busy machine may refuse a command, but a real difference appears twice
+        found &= changes()
+
+    assert not found, "\n".join((WHAT_TO_DO.format(" or ".join(RELEASES)), *sorted(found)))
+
+
+@pytest.mark.parametrize("release", [r for r in RELEASES if record.path_of(r, record.FORMATS).exists()])
+def test_the_feature_level_of_a_release_is_closed(release: str) -> None:
+    """Its nodes would misread a new kind of entry, stored field or layout, so those need a new level."""
+    then, now = record.read(release, record.FORMATS), format_surface.describe()
+
+    has_new_level = now.pop("level") > then.pop("level")
+    found = list(broken(then, now)) if has_new_level else differences(then, now)
+
+    assert not found, (
+        f"Nodes of {release} must read all that is stored at their level. Keep the old form, and put the new"
+        f" one behind a new level in feature_levels.py (docs/design/feature-levels.md). Changed: {found}"
+    )
 
 
 def drop(*path: str | int) -> Callable[[Any], None]:

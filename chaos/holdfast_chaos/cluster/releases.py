@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 _GIT: Final = ("git", "-C", str(Path(__file__).parents[3]))
-_FOLDERS: Final = ("client", "raft", "cachenode", "chaos")
+_FOLDERS: Final = ("client", "cli", "raft", "cachenode", "chaos")
 
 
 def exists(commit: str) -> bool:
@@ -23,7 +23,9 @@ def exists(commit: str) -> bool:
 def extract(commit: str, folder: Path) -> dict[str, str]:
     """Writes the packages of a commit into a new folder; returns the variables that select them."""
     folder.mkdir(parents=True)
-    archive = subprocess.run((*_GIT, "archive", commit, *_FOLDERS), check=True, capture_output=True)
+    # An older commit lacks some of the folders.
+    names = subprocess.check_output((*_GIT, "ls-tree", "--name-only", commit, *_FOLDERS), text=True).split()
+    archive = subprocess.run((*_GIT, "archive", commit, *names), check=True, capture_output=True)
     unpack = ("tar", "-x", "-C", str(folder))
     subprocess.run(unpack, input=archive.stdout, check=True)
-    return {"PYTHONPATH": os.pathsep.join(str(folder.absolute() / name) for name in _FOLDERS)}
+    return {"PYTHONPATH": os.pathsep.join(str(folder.absolute() / name) for name in names)}

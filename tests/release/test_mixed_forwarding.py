@@ -1,0 +1,153 @@
+"""A node of a release and today's node pass calls to each other, with their request ids and their callers."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+import grpc
+import pytest
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import cache_pb2_grpc, devices_pb2, devices_pb2_grpc
+
+from tests.integration.placement_calls import Placement
+from tests.integration.process_cluster import verified
+from tests.integration.secured_cluster import all_connected, command
+from tests.release import released, stored_services
+from tests.release.stored_cluster import WITHIN_S, lead_all, secured
+from tests.release.stored_services import LAMPS, SHOP
+
+RELEASE = "b4bf8ea"
+OLD, NEW = 1, 2
+USER, LAMP = "mixed", "mixed-lamp"
+ADMIN = ""  # known by the certificate of the channel
+
+Call = Callable[..., Any]
+
+pytestmark = pytest.mark.slow
+
+
+class Route(NamedTuple):
+    """forwarded, direct: a call to the node that leads no shard, and to the one that leads all."""
+
+    name: str
+    forwarded: Call
+    direct: Call
+
+
+@pytest.fixture(scope="module")
+def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """A cluster that the release has created, with one node replaced. Also the secrets of its users."""
+    released.require(RELEASE)
+    home = tmp_path_factory.mktemp("mixed")
+    with secured(home, nodes=2) as cluster:
+        today = cluster.environment
+        cluster.environment = today | released.environment(RELEASE, home / "released")
+        cluster.start(init=True)
+        cluster.nodes[NEW].stop()
+        cluster.environment = today
+        cluster.start()
+        all_connected(cluster)
+        command(cluster, "plan pause --all")
+        stored_services.prepare(cluster)
+        yield cluster, stored_services.add_users(cluster, USER)
+
+
+@pytest.fixture(scope="module", params=[(OLD, NEW), (NEW, OLD)], ids=["old-to-new", "new-to-old"])
+def route(request: pytest.FixtureRequest, mixed: Any) -> Iterator[Route]:
+    cluster, secrets = mixed
+    entry, leader = (cluster.nodes[number] for number in request.param)
+    placement = Placement(cluster)
+    lead_all(placement, leader)
+    with entry.channel() as far, leader.channel() as near:
+        yield Route(f"to-{leader.number}", caller(far, secrets), caller(near, secrets))
+    placement.close()
+    verified(cluster)
+
+
+def caller(channel: grpc.Channel, secrets: dict[str, str]) -> Call:
+    stubs = {"Cache": cache_pb2_grpc.CacheStub(channel), "Devices": devices_pb2_grpc.DevicesStub(channel)}
+
+    def call(method: str, request: Any, user: str = USER) -> Any:
+        service, name = method.split(".")
+        metadata = [("authorization", f"Bearer {secrets[user]}")] if user else []
+        return getattr(stubs[service], name)(request, metadata=metadata, timeout=WITHIN_S)
+
+    return call
+
+
+def refusal(call: Call, *arguments: Any) -> grpc.StatusCode:
+    with pytest.raises(grpc.RpcError) as refused:
+        call(*arguments)
+    return refused.value.code()
+
+
+def key_of(route: Route, name: str) -> pb.Key:
+    return pb.Key(namespace=SHOP, key_text=f"{USER}/{route.name}/{name}")
+
+
+def test_every_unary_call_is_forwarded(route: Route) -> None:
+    call, key = route.forwarded, key_of(route, "each")
+    first = call("Cache.Put", pb.PutRequest(key=key, put=pb.Put(value=b"1")))
+    swap = pb.CompareAndSetRequest(
+        key=key, compare_and_set=pb.CompareAndSet(revision=first.revision, value=b"2")
+    )
+    call("Cache.CompareAndSet", swap)
+    call("Cache.Touch", pb.TouchRequest(key=key, touch=pb.Touch(ttl_ms=3_600_000)))
+    step = pb.TxnOperation(key=key.key_text.encode(), increment=pb.Increment(by=5))
+    call("Cache.Txn", pb.TxnRequest(namespace=SHOP, txn=pb.Txn(then=[step])))
+    scan = pb.ScanRequest(namespace=SHOP, scan=pb.Scan(range=pb.KeyRange(prefix=step.key)))
+
+    assert call("Cache.Get", pb.GetRequest(key=key)).item.value == b"7"
+    assert [item.value for item in call("Cache.Scan", scan).page.items] == [b"7"]
+    assert refusal(call, "Cache.CompareAndSet", swap) == refusal(route.direct, "Cache.CompareAndSet", swap)
+    call("Cache.Delete", pb.DeleteRequest(key=key))
+    assert not route.direct("Cache.Get", pb.GetRequest(key=key)).found
+
+
+def test_a_write_with_a_request_id_counts_once_through_either_node(route: Route) -> None:
+    key = key_of(route, "count")
+    now_ms = route.direct("Cache.Get", pb.GetRequest(key=key)).header.stamp_ms
+    name = pb.RequestId(session=os.urandom(16), sequence=1, not_after_ms=now_ms + 60_000)
+    request = pb.IncrementRequest(key=key, increment=pb.Increment(by=1), request_id=name)
+
+    calls = (route.forwarded, route.direct, route.forwarded)
+
+    assert [call("Cache.Increment", request).number for call in calls] == [1, 1, 1]
+
+
+def test_a_forwarded_call_has_the_rights_and_the_name_of_its_caller(route: Route) -> None:
+    call, key = route.forwarded, key_of(route, "authored")
+    own = pb.PutRequest(key=key, put=pb.Put(value=b"1"))
+    foreign = pb.PutRequest(key=pb.Key(namespace=SHOP, key_text="foreign"), put=pb.Put(value=b"1"))
+    call("Cache.Put", own)
+
+    assert [change.author for change in call("Cache.History", pb.HistoryRequest(key=key)).changes] == [USER]
+    assert refusal(call, "Cache.Put", foreign) is grpc.StatusCode.PERMISSION_DENIED
+    assert refusal(call, "Cache.Put", own, f"{USER} revoked") is grpc.StatusCode.UNAUTHENTICATED
+
+
+def test_device_calls_are_forwarded(route: Route) -> None:
+    call, lamp = route.forwarded, {"namespace": LAMPS, "device": LAMP}
+    schema = json.dumps({"title": route.name, "properties": {"level": {"maximum": 100}}})
+    call("Devices.SetSchema", devices_pb2.DevicesSetSchemaRequest(namespace=LAMPS, schema=schema), ADMIN)
+    update = devices_pb2.DevicesUpdateRequest(**lamp, desired='{"level": 80}', request_id=route.name)
+    revision = call("Devices.Update", update, ADMIN).revision
+    synced = call("Devices.Sync", devices_pb2.DevicesSyncRequest(**lamp, reported='{"level": 40}'), LAMP)
+    watch = call("Devices.Watch", devices_pb2.DevicesWatchRequest(**lamp, since=synced.point), LAMP)
+    route.direct("Devices.Update", devices_pb2.DevicesUpdateRequest(**lamp, desired='{"level": 20}'), ADMIN)
+    changed = next(change for change in watch if json.loads(change.patch or "{}"))
+    watch.cancel()
+
+    assert [json.loads(answer.patch) for answer in (synced, changed)] == [{"level": 80}, {"level": 20}]
+    assert route.direct("Devices.Update", update, ADMIN).revision == revision
+    document = call("Devices.Get", devices_pb2.DevicesGetRequest(**lamp), ADMIN).document
+    assert (json.loads(document.delta), json.loads(document.reported.json)) == ({"level": 20}, {"level": 40})
+    stored = call("Devices.GetSchema", devices_pb2.DevicesGetSchemaRequest(namespace=LAMPS), ADMIN).schema
+    assert json.loads(stored) == json.loads(schema)
+    listed = call("Devices.List", devices_pb2.DevicesListRequest(namespace=LAMPS), ADMIN).documents
+    assert [each.device for each in listed] == [LAMP]
+    assert refusal(call, "Devices.Update", update, LAMP) is grpc.StatusCode.PERMISSION_DENIED
+    assert call("Devices.Delete", devices_pb2.DevicesDeleteRequest(**lamp), ADMIN).deleted
