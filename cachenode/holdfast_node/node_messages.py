@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError as WireError
 from google.protobuf.message import Message
-from holdfast._shard_messages import map_message, map_of, units_message, units_of
+from holdfast._shared.protocol.shard_messages import map_message, map_of, units_message, units_of
 from holdfast.shardmap import ShardMap
 from holdfast.units import Units
 from holdfast.v1 import types_pb2

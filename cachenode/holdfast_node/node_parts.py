@@ -12,7 +12,7 @@ from functools import partial
 
 from grpc_health.v1 import health_pb2
 from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
-from holdfast._process.distribution import installed_version
+from holdfast._shared.distribution import installed_version
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from holdfast._connect import connect
-    from holdfast._network.settings import Tls
-    from holdfast._protocol.arguments import Compare, Step
+    from holdfast._shared.network.settings import Tls
+    from holdfast._shared.protocol.arguments import Compare, Step
     from holdfast.blocking import BlockingClient, BlockingWatch, connect_blocking
     from holdfast.client import Client
     from holdfast.errors import (

@@ -12,13 +12,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from holdfast._near.session import NearSession
-from holdfast._network.api_token import ApiToken
-from holdfast._network.channels import Channels
-from holdfast._network.credentials import CredentialFiles, Credentials, CredentialsError
-from holdfast._network.settings import Tls, from_environment, token_from_environment
 from holdfast._process import green_threads
-from holdfast._protocol.argument_types import invalid, text, wrong_type
 from holdfast._session.session import Session
+from holdfast._shared.network.api_token import ApiToken
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
+from holdfast._shared.network.settings import Tls, from_environment, token_from_environment
+from holdfast._shared.protocol.argument_types import invalid, text, wrong_type
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.client import Client
 from holdfast.errors import InvalidTypeError, Reason, TlsError

@@ -14,8 +14,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from holdfast._protocol import wire
-from holdfast._protocol.arguments import INT64_MAX, INT64_MIN
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.arguments import INT64_MAX, INT64_MIN
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.types import Event, EventKind, Outcome

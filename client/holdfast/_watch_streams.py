@@ -22,11 +22,11 @@ import warnings
 import weakref
 from typing import Any, Final
 
-from holdfast._network.channels import BytesStream, describe
-from holdfast._network.direct import EOF
-from holdfast._protocol import wire
-from holdfast._session import retry
 from holdfast._session.session import Session
+from holdfast._shared import retry
+from holdfast._shared.network.channels import BytesStream, describe
+from holdfast._shared.network.direct import EOF
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import WatchPoint

@@ -23,9 +23,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
 from holdfast._blocking.loop_thread import LoopThread
-from holdfast._network.settings import Tls
 from holdfast._process.home_loop import NoLoop, running_loop
-from holdfast._protocol.argument_types import real
+from holdfast._shared.network.settings import Tls
+from holdfast._shared.protocol.argument_types import real
 from holdfast.client import Client
 from holdfast.devices import BlockingDevices
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason

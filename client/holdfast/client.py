@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING, Self
 from holdfast._bulk.operations import BulkOperations, reading
 from holdfast._bulk.ranges import Backend
 from holdfast._process.home_loop import HomeLoop, running_loop
-from holdfast._protocol import wire
-from holdfast._protocol.argument_types import invalid
-from holdfast._protocol.arguments import (
+from holdfast._session.call import WRITE
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.protocol.arguments import (
     BOUND_MS_MAX,
     TXN_OPERATIONS_MAX,
     Compare,
@@ -44,7 +45,6 @@ from holdfast._protocol.arguments import (
     value_bytes,
     watch_points,
 )
-from holdfast._session.call import WRITE
 from holdfast.errors import Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.shardmap import Shard

@@ -34,10 +34,10 @@ from typing import Final, NamedTuple
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
 from holdfast._process.home_loop import HomeLoop
-from holdfast._protocol import wire
-from holdfast._protocol.argument_types import real
-from holdfast._protocol.arguments import key_bytes
 from holdfast._session.call import Answer
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.argument_types import real
+from holdfast._shared.protocol.arguments import key_bytes
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.devices import Devices

@@ -12,7 +12,7 @@ import sys
 
 import uvloop
 from grpc import aio
-from holdfast._network.channels import describe
+from holdfast._shared.network.channels import describe
 
 from tests.bench.frame_stream import FrameStream
 from tests.bench.generator import say, settle, wait_for_start

@@ -20,8 +20,8 @@ from typing import Any
 import grpc
 import uvloop
 from grpc import aio
-from holdfast._network.channels import OPTIONS
-from holdfast._network.direct import EOF
+from holdfast._shared.network.channels import OPTIONS
+from holdfast._shared.network.direct import EOF
 
 from tests.bench import percentiles
 from tests.bench.generator import say, settle, wait_for_start

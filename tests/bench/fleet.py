@@ -16,8 +16,8 @@ from contextlib import closing
 from pathlib import Path
 
 import holdfast
-from holdfast._documents.document import SECTIONS, Document
-from holdfast._documents.patches import dumps
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.patches import dumps
 from holdfast.cli.devices.fleet import SETTINGS
 
 from tests.bench import holdfast_side, percentiles

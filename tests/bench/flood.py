@@ -23,8 +23,8 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import uvloop
-from holdfast._protocol import wire
 from holdfast._session.streams.stream import FRAME_OPERATIONS_MAX
+from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from typing import Any
 
 from holdfast._connect import _may_go_direct
-from holdfast._network.channels import Channels
-from holdfast._network.direct import EOF
-from holdfast._protocol import wire
-from holdfast._session.streams.direct_dial import DirectDialer
+from holdfast._shared.link.direct_dial import DirectDialer
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.direct import EOF
+from holdfast._shared.protocol import wire
 
 Take = Callable[[Any, float], None]
 """Receives an Answers message and its time of arrival (perf_counter)."""

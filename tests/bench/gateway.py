@@ -23,7 +23,7 @@ from typing import Any
 
 import uvloop
 from holdfast import Level
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.token import Token

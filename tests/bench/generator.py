@@ -17,8 +17,8 @@ from typing import Any
 
 import holdfast
 import uvloop
-from holdfast._network import channels, direct
-from holdfast._session.streams.direct_dial import DirectDialer, DirectTarget
+from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
+from holdfast._shared.network import channels, direct
 
 from tests.bench import percentiles, traffic
 from tests.bench.closed_loop import Tally, closed_loop

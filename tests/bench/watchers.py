@@ -23,9 +23,9 @@ from typing import Any
 import holdfast
 import uvloop
 from grpc import aio
-from holdfast._network.channels import OPTIONS
-from holdfast._network.direct import EOF
-from holdfast._protocol import wire
+from holdfast._shared.network.channels import OPTIONS
+from holdfast._shared.network.direct import EOF
+from holdfast._shared.protocol import wire
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange, prefix_end
 
 from tests.bench import percentiles

@@ -16,8 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 import holdfast
 import pytest
 from holdfast._blocking.own_thread import OwnThread
-from holdfast._network.direct import OPENING, framed
-from holdfast._protocol import wire
+from holdfast._shared.network.direct import OPENING, framed
+from holdfast._shared.protocol import wire
 from holdfast.errors import ConditionFailedError, PermissionDeniedError, SomeFailedError, UnauthenticatedError
 from holdfast_chaos.cluster.layout import DIRECT_ABOVE
 from holdfast_node.network.direct_port import DirectPort

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import grpc
 import holdfast
 import pytest
-from holdfast._protocol.arguments import Compare, Step
+from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import EventKind, Level, MarkKind
 from holdfast.units import Units

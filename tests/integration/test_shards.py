@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import holdfast
 import pytest
-from holdfast._protocol.arguments import Compare, Step
+from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import placement_pb2, types_pb2

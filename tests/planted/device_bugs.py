@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.planted.planting import Bug, Edit, plant
 
-SECTION, METHODS = "holdfast._documents.section", "holdfast._documents.methods"
+SECTION, METHODS = "holdfast._shared.documents.section", "holdfast._shared.documents.methods"
 EDITS = {
     "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
     "one-too-many": Edit(SECTION, "[path].revision > revision", "[path].revision >= revision"),

@@ -5,7 +5,7 @@ import json
 import random
 
 import pytest
-from holdfast._documents.patches import fields
+from holdfast._shared.documents.patches import fields
 from holdfast.testing import FakeClient
 from holdfast_chaos.checkers.services.fleet import merge
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from holdfast._bulk import ranges
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap

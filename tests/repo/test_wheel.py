@@ -31,7 +31,7 @@ ENVIRONMENT = {
     "holdfast/cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast/cli/context_file.py": "where the contexts of the command line are",
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS and HOLDFAST_DIRECT, if the program does not say",
-    "holdfast/_network/settings.py": "the credentials of a client, if the program gives none",
+    "holdfast/_shared/network/settings.py": "the credentials of a client, if the program gives none",
     "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",
 }
 # Environment variables that set an option of the command line.

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from holdfast._text_files import TextFileError, read_text
+from holdfast._shared.text_files import TextFileError, read_text
 
 from holdfast_node.config.problems import ConfigError
 from holdfast_node.config.toml_mistakes import explain

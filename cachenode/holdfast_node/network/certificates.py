@@ -16,9 +16,9 @@ from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
-from holdfast._network import failures
-from holdfast._network.credentials import CredentialFiles, Credentials, CredentialsError
-from holdfast._network.settings import Tls
+from holdfast._shared.network import failures
+from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
+from holdfast._shared.network.settings import Tls
 from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_raft.transport.tls import Certificate, TlsSession
 

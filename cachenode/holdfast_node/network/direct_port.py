@@ -15,8 +15,8 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from holdfast._network.direct import EOF, OPENING, READ_AHEAD_BYTES, DirectConnection, framed
-from holdfast._protocol import wire
+from holdfast._shared.network.direct import EOF, OPENING, READ_AHEAD_BYTES, DirectConnection, framed
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast_raft.transport.tls import TlsSession
 

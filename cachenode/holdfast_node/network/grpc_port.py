@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from holdfast._network.credentials import Pem
+from holdfast._shared.network.credentials import Pem
 
 from holdfast_node.config import Config, split_address
 from holdfast_node.limits import KIB, MESSAGE_BYTES_MAX

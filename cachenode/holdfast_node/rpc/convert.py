@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from google.protobuf.message import DecodeError as WireError
-from holdfast._shard_messages import shard_message
+from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.token import BadTokenError, Token, TokenEntry, other_origin

@@ -18,8 +18,8 @@ from contextvars import ContextVar
 from typing import Any
 
 import grpc
-from holdfast._network.channel_pool import ChannelPool
-from holdfast._network.direct import OPENING, DirectConnection
+from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.direct import OPENING, DirectConnection
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_node.access.gate import ANONYMOUS, NODE

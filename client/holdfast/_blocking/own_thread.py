@@ -16,14 +16,14 @@ import time
 from typing import Any, Final
 
 from holdfast._blocking.loop_thread import LoopThread
-from holdfast._network import direct
-from holdfast._network.channels import describe
-from holdfast._protocol import wire
-from holdfast._session import retry
 from holdfast._session.call import SESSION, Answer, Call, Frame
 from holdfast._session.session import Session
-from holdfast._session.streams.liveness import CHECK_INTERVAL_S, PeerLiveness
 from holdfast._session.streams.stream import NodeStream
+from holdfast._shared import retry
+from holdfast._shared.link.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._shared.network import direct
+from holdfast._shared.network.channels import describe
+from holdfast._shared.protocol import wire
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
 
 DIAL_S: Final = 0.25  # for each step; over longer distances the hop between threads does not matter

@@ -18,11 +18,11 @@ from collections.abc import Set as AbstractSet
 from typing import Final, TypeVar
 
 from holdfast._bulk.ranges import Backend
-from holdfast._protocol.argument_types import invalid, wrong_type
-from holdfast._protocol.arguments import key_bytes, value_bytes
-from holdfast._protocol.wire import Kind, size_of
 from holdfast._session.call import WRITE, Answer
-from holdfast._session.retry import is_final
+from holdfast._shared.protocol.argument_types import invalid, wrong_type
+from holdfast._shared.protocol.arguments import key_bytes, value_bytes
+from holdfast._shared.protocol.wire import Kind, size_of
+from holdfast._shared.retry import is_final
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
 from holdfast.types import Outcome
 

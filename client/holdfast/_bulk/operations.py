@@ -12,9 +12,10 @@ from holdfast._bulk import many, ranges
 from holdfast._bulk.item_iterator import ItemIterator
 from holdfast._bulk.ranges import Backend
 from holdfast._process.home_loop import HomeLoop
-from holdfast._protocol import wire
-from holdfast._protocol.argument_types import invalid, octets, whole
-from holdfast._protocol.arguments import (
+from holdfast._session.call import WRITE, Answer
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.argument_types import invalid, octets, whole
+from holdfast._shared.protocol.arguments import (
     SCAN_LIMIT_MAX,
     checked_bound,
     checked_level,
@@ -22,7 +23,6 @@ from holdfast._protocol.arguments import (
     key_range,
     ttl_in_ms,
 )
-from holdfast._session.call import WRITE, Answer
 from holdfast.types import Item, Level, Page, PutResult, Reading
 
 

@@ -18,9 +18,9 @@ from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from holdfast._protocol import wire
 from holdfast._session.call import WRITE, Answer
-from holdfast._session.retry import backoff_ms
+from holdfast._shared.protocol import wire
+from holdfast._shared.retry import backoff_ms
 from holdfast.errors import HoldfastError, Reason, RefusedError, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap

@@ -17,14 +17,14 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._bulk.operations import reading
 from holdfast._near.entries import Entries, Entry
-from holdfast._network.channels import Channels
 from holdfast._process.elapsed import elapsed_ms
-from holdfast._protocol import wire
-from holdfast._protocol.argument_types import invalid, octets, whole, wrong_type
-from holdfast._protocol.arguments import key_range
 from holdfast._session.call import WRITE, Answer, Call
 from holdfast._session.session import Session
 from holdfast._session.streams.stream import NodeStream
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.argument_types import invalid, octets, whole, wrong_type
+from holdfast._shared.protocol.arguments import key_range
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.errors import HoldfastError
 from holdfast.types import Event, Level, NearCache, Served, WatchPoint

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Level, Outcome, Served
 

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._network.channels import Channels
 from holdfast._session.session_log import SessionLog
 from holdfast._session.streams.stream_pool import Spawn
+from holdfast._shared.network.channels import Channels
 from holdfast.errors import HoldfastError, Reason, TlsError, error
 
 DIAGNOSE_EVERY_S: Final = 1.0  # for each address

@@ -24,22 +24,22 @@ import random
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
-from holdfast._network.channels import Channels
 from holdfast._process import fork_guard
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
-from holdfast._protocol import wire
-from holdfast._session import retry
 from holdfast._session.call import SESSION, WRITE, Answer, Call, HedgedRead
 from holdfast._session.cluster_identity import ClusterIdentity
 from holdfast._session.connection_failures import ConnectionFailures
 from holdfast._session.deadlines import Deadlines
-from holdfast._session.group_clocks import GroupClocks
 from holdfast._session.map_refresh import MapRefresh
 from holdfast._session.retry_queue import RetryQueue
 from holdfast._session.router import Router
 from holdfast._session.session_log import SessionLog
 from holdfast._session.streams.stream import NodeStream
 from holdfast._session.streams.stream_pool import StreamPool
+from holdfast._shared import retry
+from holdfast._shared.link.group_clocks import GroupClocks
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import Token

@@ -10,8 +10,8 @@ import random
 from collections.abc import Coroutine
 from typing import Any, Final, Protocol
 
-from holdfast._network.channels import Channels, describe
 from holdfast._session.streams.stream_pool import StreamPool
+from holdfast._shared.network.channels import Channels, describe
 from holdfast.shardmap import ShardMap
 
 GET_MAP_S: Final = 1.0

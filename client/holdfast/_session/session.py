@@ -10,15 +10,16 @@ import os
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._network.channels import Channels
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
-from holdfast._protocol import wire
-from holdfast._session import retry, unary
+from holdfast._session import unary
 from holdfast._session.call import WRITE, Call, HedgedRead
 from holdfast._session.dispatcher import Dispatcher
-from holdfast._session.group_clocks import GroupClocks
-from holdfast._session.streams.direct_dial import DirectDialer
 from holdfast._session.streams.stream import NodeStream
+from holdfast._shared import retry
+from holdfast._shared.link.direct_dial import DirectDialer
+from holdfast._shared.link.group_clocks import GroupClocks
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.token import BadTokenError, Token
 from holdfast.types import Level, Outcome, Served, ServedDirectly

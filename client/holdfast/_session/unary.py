@@ -9,9 +9,9 @@ from typing import Final
 
 from grpc import StatusCode, aio
 
-from holdfast._network.channels import describe, refusal_of
-from holdfast._session import retry
 from holdfast._session.dispatcher import Dispatcher
+from holdfast._shared import retry
+from holdfast._shared.network.channels import describe, refusal_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 

@@ -42,7 +42,7 @@ def main() -> None:
     except ModuleNotFoundError as problem:
         if (problem.name or "").partition(".")[0] not in _EXTRA:
             raise
-        from holdfast._process.distribution import install_command
+        from holdfast._shared.distribution import install_command
 
         sys.stderr.write(f"holdfast: {problem.name} is not installed: {install_command('cli')}\n")
         sys.exit(1)

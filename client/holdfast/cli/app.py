@@ -18,7 +18,7 @@ import click
 from click.shell_completion import CompletionItem
 
 import holdfast
-from holdfast._process.distribution import conflict
+from holdfast._shared.distribution import conflict
 from holdfast.cli import completion, context, failures
 from holdfast.cli.access import auth, history, role, token, user
 from holdfast.cli.admin import cluster, namespace, node, op, plan, shard

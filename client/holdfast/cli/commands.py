@@ -25,7 +25,7 @@ import click
 from click.core import ParameterSource
 
 import holdfast
-from holdfast._network.settings import VARIABLES, Tls, token_from_environment
+from holdfast._shared.network.settings import VARIABLES, Tls, token_from_environment
 from holdfast.cli import context_file, suggestions
 from holdfast.cli.lazy import asyncio
 from holdfast.cli.parameters import SECONDS

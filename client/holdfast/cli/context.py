@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from holdfast._network.settings import Tls
+from holdfast._shared.network.settings import Tls
 from holdfast.cli import context_file
 from holdfast.cli.commands import Options, complete_context, note, noun, output_option, tls_options, verb
 from holdfast.cli.output import print_json, print_table

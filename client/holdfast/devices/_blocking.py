@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
-from holdfast._protocol.argument_types import real
+from holdfast._shared.protocol.argument_types import real
 from holdfast.devices._client import Devices, DeviceWatch
 from holdfast.devices._results import Changes
 from holdfast.errors import ClientUnusableError

@@ -12,9 +12,9 @@ from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
 
 from holdfast._bulk.operations import BulkOperations
-from holdfast._documents import methods, patches
-from holdfast._protocol.argument_types import invalid, real, text, wrong_type
-from holdfast._protocol.arguments import checked_revision
+from holdfast._shared.documents import methods, patches
+from holdfast._shared.protocol.argument_types import invalid, real, text, wrong_type
+from holdfast._shared.protocol.arguments import checked_revision
 from holdfast.devices._results import Changes, Device, changes_of, device_of
 from holdfast.v1 import devices_pb2 as pb
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from holdfast._documents import methods
-from holdfast._protocol import wire
+from holdfast._shared.documents import methods
+from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 
 

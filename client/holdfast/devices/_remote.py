@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from grpc import aio
 
-from holdfast._documents.methods import WRITES
 from holdfast._session import unary
 from holdfast._session.dispatcher import Dispatcher
+from holdfast._shared.documents.methods import WRITES
 from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
 

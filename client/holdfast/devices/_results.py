@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from holdfast._documents import patches
-from holdfast._documents.section import Stamp
-from holdfast._protocol.argument_types import wrong_type
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.section import Stamp
+from holdfast._shared.protocol.argument_types import wrong_type
 
 
 class Section(dict[str, Any]):

@@ -7,8 +7,8 @@ from datetime import timedelta
 from typing import TypeVar
 from uuid import UUID
 
-from holdfast._protocol.argument_types import invalid, octets, real, whole, wrong_type
-from holdfast._protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast._shared.protocol.argument_types import invalid, octets, real, whole, wrong_type
+from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
 from holdfast.client import Client
 from holdfast.keys import KEY_BYTES_MAX
 

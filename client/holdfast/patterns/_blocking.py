@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Generic, Unpack
 
-from holdfast._protocol.argument_types import wrong_type
+from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError

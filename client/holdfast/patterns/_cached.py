@@ -15,8 +15,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from functools import partial
 from typing import Any, Final, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
-from holdfast._protocol.argument_types import invalid, real, wrong_type
-from holdfast._protocol.arguments import BOUND_MS_MAX
+from holdfast._shared.protocol.argument_types import invalid, real, wrong_type
+from holdfast._shared.protocol.arguments import BOUND_MS_MAX
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 from holdfast.patterns._arguments import (

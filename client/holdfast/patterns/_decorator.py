@@ -17,7 +17,7 @@ from typing import Any, Final, ParamSpec, Protocol, TypeVar, Unpack, cast
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from holdfast._protocol.argument_types import invalid, wrong_type
+from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.patterns._arguments import Key, Seconds, full_key, name_of

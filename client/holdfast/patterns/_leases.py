@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-from holdfast._protocol.arguments import Compare, Step
+from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, UnknownOutcomeError
 from holdfast.patterns._arguments import Seconds, checked_client, count, duration_ms, name_of

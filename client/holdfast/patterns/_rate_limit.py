@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from holdfast._protocol.arguments import INT64_MAX
+from holdfast._shared.protocol.arguments import INT64_MAX
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError
 from holdfast.patterns._arguments import Key, Seconds, checked_client, count, duration_ms, full_key, name_of

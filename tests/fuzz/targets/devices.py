@@ -6,8 +6,8 @@ import json
 from contextlib import nullcontext
 from functools import partial
 
-from holdfast._documents import patches
-from holdfast._documents.document import Document
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.document import Document
 from holdfast.errors import InvalidError
 
 SEEDS = [b'{"a":{"b":null,"c":{}},"d":[1.5e3,null,{"e":true}],"\\u00e9\\ud83d\\ude00":"x"}', b'{"a":7}']

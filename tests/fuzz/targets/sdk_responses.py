@@ -6,8 +6,8 @@ from contextlib import nullcontext
 from functools import partial
 
 from google.protobuf.message import DecodeError
-from holdfast._protocol import wire
-from holdfast._shard_messages import map_message
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.token import Token
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.placement_pb2 import GetMapResponse

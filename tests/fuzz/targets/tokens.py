@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from functools import partial
 from itertools import pairwise
 
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.token import BadTokenError, Token
 from holdfast.v1 import types_pb2 as pb
 

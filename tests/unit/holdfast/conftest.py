@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from holdfast._network.channels import Channels
-from holdfast._network.direct import DirectConnection
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.direct import DirectConnection
 
 from tests.unit.holdfast.scripted_node import DIRECT_PORTS
 

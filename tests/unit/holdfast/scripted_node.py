@@ -19,7 +19,7 @@ from grpc import (
     unary_unary_rpc_method_handler,
 )
 from holdfast._fake_store import FakeStore
-from holdfast._network.direct import framed
+from holdfast._shared.network.direct import framed
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard

@@ -13,7 +13,7 @@ from typing import Any
 
 import grpc
 from google.protobuf.message import DecodeError as WireError
-from holdfast._shard_messages import map_message
+from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.errors import Reason, error
 from holdfast.keys import NAMESPACE as NAMESPACE_NAME
 from holdfast.v1 import backup_pb2 as pb

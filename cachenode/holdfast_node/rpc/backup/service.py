@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 import grpc
-from holdfast._shard_messages import shard_message
+from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.errors import Reason, error
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_raft.errors import RaftError

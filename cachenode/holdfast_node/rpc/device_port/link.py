@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar, cast
 
-from holdfast._network.direct import framed, take_message
+from holdfast._shared.network.direct import framed, take_message
 
 from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 

@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 import grpc
-from holdfast._network.credentials import Pem
+from holdfast._shared.network.credentials import Pem
 from holdfast.errors import HoldfastError
 
 from holdfast_node import limits

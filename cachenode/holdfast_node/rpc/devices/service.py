@@ -11,8 +11,8 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import grpc
-from holdfast._documents import methods
-from holdfast._protocol.arguments import checked_namespace
+from holdfast._shared.documents import methods
+from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
 import grpc
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as pb

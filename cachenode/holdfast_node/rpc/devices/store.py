@@ -1,4 +1,4 @@
-"""The keys of a namespace as one call of Devices sees them: `holdfast._documents.methods.Store`."""
+"""The keys of a namespace as one call of Devices sees them: `holdfast._shared.documents.methods.Store`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import random
 from collections.abc import AsyncIterator
 from typing import Any, Final, NamedTuple
 
-from holdfast._documents import methods
+from holdfast._shared.documents import methods
 from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 

@@ -9,7 +9,7 @@ import asyncio
 from typing import Any
 
 import grpc
-from holdfast._shard_messages import map_message, replica_message
+from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 

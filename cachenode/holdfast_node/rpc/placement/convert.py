@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from holdfast._shard_messages import shard_message
+from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.errors import HoldfastError, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
-from holdfast._shard_messages import map_of
+from holdfast._shared.protocol.shard_messages import map_of
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node import node_messages

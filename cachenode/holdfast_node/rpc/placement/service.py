@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Protocol
 
 import grpc
-from holdfast._shard_messages import map_message, shard_message
+from holdfast._shared.protocol.shard_messages import map_message, shard_message
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import placement_pb2 as pb

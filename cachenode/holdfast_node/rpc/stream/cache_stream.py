@@ -22,8 +22,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any
 
-from holdfast._network.direct import EOF, DirectConnection
-from holdfast._shard_messages import map_message
+from holdfast._shared.network.direct import EOF, DirectConnection
+from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
 from holdfast.types import Level

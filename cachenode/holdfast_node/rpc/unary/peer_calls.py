@@ -2,7 +2,7 @@
 
 A stream belongs to a session, so the shard can recognise a write that is sent twice. Every released version
 of the node supports this. A node that does not answer is pinged, and given up after the same time as in the
-SDK (holdfast/_session/streams/liveness.py).
+SDK (holdfast/_shared/link/liveness.py).
 
 A stream carries one frame at a time and is then reused for its session; peer_turns.py limits how many
 there are. Choosing nodes and retrying is the job of calls.py.
@@ -17,9 +17,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import grpc
-from holdfast._protocol import wire
-from holdfast._session.group_clocks import GroupClocks
-from holdfast._session.streams.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._shared.link.group_clocks import GroupClocks
+from holdfast._shared.link.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb

@@ -9,7 +9,7 @@ import asyncio
 from contextlib import suppress
 
 from google.protobuf.message import DecodeError
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
 

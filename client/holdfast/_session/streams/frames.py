@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, cast
 
-from holdfast._protocol import wire
 from holdfast._session.call import Call, Frame, HedgedRead
+from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
 from holdfast.types import PutResult, Reading, Served
 

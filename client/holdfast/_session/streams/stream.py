@@ -21,16 +21,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from holdfast._network.channels import BytesStream, describe, refusal_of
-from holdfast._network.direct import EOF, DirectConnection
-from holdfast._process import awake, dial_slots
-from holdfast._protocol import wire
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
 from holdfast._session.streams import frames
-from holdfast._session.streams.direct_dial import DirectDialer, DirectTarget
 from holdfast._session.streams.frames import Rows
 from holdfast._session.streams.listener import StreamListener
-from holdfast._session.streams.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._shared.link import awake, dial_slots
+from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
+from holdfast._shared.link.liveness import CHECK_INTERVAL_S, PeerLiveness
+from holdfast._shared.network.channels import BytesStream, describe, refusal_of
+from holdfast._shared.network.direct import EOF, DirectConnection
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served
 

@@ -20,11 +20,11 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Final
 
-from holdfast._network.channels import Channels
 from holdfast._session.call import Call
 from holdfast._session.router import Router
-from holdfast._session.streams.liveness import SLACK_MAX
 from holdfast._session.streams.stream import NodeStream
+from holdfast._shared.link.liveness import SLACK_MAX
+from holdfast._shared.network.channels import Channels
 
 DEPARTED_GRACE_S: Final = 5.0  # a departed node may return with the next map, and still has calls to answer
 STAGGER_S: Final = 0.25  # between endpoints, while a connection is being made

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import grpc
 
-from holdfast._network.channels import describe, refusal_of
+from holdfast._shared.network.channels import describe, refusal_of
 from holdfast.cli.commands import CommandError
 from holdfast.cli.placement.client import PlacementClient
 from holdfast.cli.placement.connection import TEMPORARY

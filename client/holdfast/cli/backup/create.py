@@ -11,8 +11,8 @@ import time
 from collections.abc import Sequence
 
 import holdfast
-from holdfast._network.direct import EOF
-from holdfast._protocol import wire
+from holdfast._shared.network.direct import EOF
+from holdfast._shared.protocol import wire
 from holdfast.cli.backup.client import BackupClient, as_temporary
 from holdfast.cli.backup.manifest import Image, Manifest, pieces
 from holdfast.cli.backup.store import Folder

@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any
 
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.cli.backup.client import BackupClient, as_temporary
 from holdfast.cli.backup.create import verify
 from holdfast.cli.backup.manifest import Manifest, pieces

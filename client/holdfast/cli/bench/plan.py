@@ -12,7 +12,7 @@ import random
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from holdfast._network.settings import Tls
+from holdfast._shared.network.settings import Tls
 from holdfast.cli.bench.zipf import Zipf
 
 PUT: Final = "put"

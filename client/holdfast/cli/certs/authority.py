@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 
-from holdfast._network.credentials import FILE_BYTES_MAX
+from holdfast._shared.network.credentials import FILE_BYTES_MAX
 from holdfast.cli.commands import CommandError
 from holdfast.cli.safe_files import replace_file
 

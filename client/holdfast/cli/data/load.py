@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import click
 
-from holdfast._text_files import TextFileError
+from holdfast._shared.text_files import TextFileError
 from holdfast.cli.commands import (
     EXIT_ERROR,
     EXIT_UNKNOWN,

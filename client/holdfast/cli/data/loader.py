@@ -8,7 +8,7 @@ from typing import Final
 
 from holdfast._bulk.many import run_all
 from holdfast._session.call import WRITE, Answer
-from holdfast._text_files import TextFileError
+from holdfast._shared.text_files import TextFileError
 from holdfast.cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain
 from holdfast.cli.data.evictions import evicted_between, eviction_counters
 from holdfast.cli.files.background import Batch, batches

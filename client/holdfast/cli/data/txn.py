@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from holdfast._text_files import read_text
+from holdfast._shared.text_files import read_text
 from holdfast.cli.commands import EXIT_ERROR, Options, dry_run_option, note, verb
 from holdfast.cli.data import json_document, txn_spec
 from holdfast.cli.data.client import ask_cluster, client_options

@@ -13,8 +13,8 @@ from typing import Any, cast
 
 import click
 
-from holdfast._documents import patches
-from holdfast._text_files import TextFileError, read_text
+from holdfast._shared.documents import patches
+from holdfast._shared.text_files import TextFileError, read_text
 from holdfast.cli.commands import note
 from holdfast.errors import HoldfastError
 

@@ -6,8 +6,8 @@ import base64
 from collections.abc import Iterator
 from typing import Any
 
-from holdfast._documents import patches
-from holdfast._documents.document import SECTIONS, Document
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast.cli.access.calls import Fields
 from holdfast.devices import Device
 from holdfast.errors import HoldfastError

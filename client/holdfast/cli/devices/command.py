@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from holdfast._documents import patches
+from holdfast._shared.documents import patches
 from holdfast.cli.access.calls import Fields, ask, print_rows, time_text
 from holdfast.cli.commands import (
     CommandError,

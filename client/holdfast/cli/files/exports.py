@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from holdfast._text_files import LINE_CHARACTERS_MAX
+from holdfast._shared.text_files import LINE_CHARACTERS_MAX
 from holdfast.cli.files.json_rows import Found
 from holdfast.cli.files.problems import RowError
 from holdfast.cli.files.rows import BadRow, Remark, decode_base64

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from holdfast._text_files import LINE_CHARACTERS_MAX, undecoded
+from holdfast._shared.text_files import LINE_CHARACTERS_MAX, undecoded
 from holdfast.cli.files.columns import Base64Text, Columns, find_columns
 from holdfast.cli.files.problems import RowError, cause_of
 from holdfast.cli.files.rows import (

@@ -8,7 +8,7 @@ import time
 from types import TracebackType
 from typing import TYPE_CHECKING, BinaryIO, Self
 
-from holdfast._text_files import TextLines
+from holdfast._shared.text_files import TextLines
 from holdfast.cli.commands import note
 
 if TYPE_CHECKING:

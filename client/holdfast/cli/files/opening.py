@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO, Final, NamedTuple
 
-from holdfast._text_files import TextFileError, TextLines
+from holdfast._shared.text_files import TextFileError, TextLines
 from holdfast.cli.files import exports, json_rows, layout, tables
 from holdfast.cli.files.problems import FileError, RowError
 from holdfast.cli.files.rows import BLANKS, BadRow, Remark, Row

@@ -14,8 +14,8 @@ from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, Final, NamedTuple
 
-from holdfast._protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
-from holdfast._text_files import undecoded
+from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast._shared.text_files import undecoded
 from holdfast.cli.files.columns import Base64Text
 from holdfast.cli.files.problems import RowError
 from holdfast.cli.parameters import parse_ttl

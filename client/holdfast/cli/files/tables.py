@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from holdfast._text_files import TextFileError, undecoded
+from holdfast._shared.text_files import TextFileError, undecoded
 from holdfast.cli.files.columns import Columns, are_names, find_columns, plain
 from holdfast.cli.files.problems import RowError
 from holdfast.cli.files.rows import (

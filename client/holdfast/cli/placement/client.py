@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import grpc.aio
 
-from holdfast._protocol import wire
-from holdfast._shard_messages import shard_of
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast.cli.placement.connection import ENDPOINT_TIMEOUT_S, PlacementConnection
 from holdfast.v1 import placement_pb2
 

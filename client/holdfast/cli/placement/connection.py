@@ -23,10 +23,10 @@ import grpc
 import grpc.aio
 
 from holdfast._connect import find_credentials, find_token, parse_endpoints
-from holdfast._network.channel_pool import ChannelPool
-from holdfast._network.channels import refusal_of
-from holdfast._network.direct import MESSAGE_BYTES_MAX
-from holdfast._network.settings import Tls
+from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.channels import refusal_of
+from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
+from holdfast._shared.network.settings import Tls
 from holdfast.cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome

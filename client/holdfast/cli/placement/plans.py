@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from holdfast._shard_messages import shard_of
+from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast.v1 import placement_pb2 as pb
 
 if TYPE_CHECKING:

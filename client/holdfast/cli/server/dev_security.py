@@ -6,7 +6,7 @@ import asyncio
 from datetime import timedelta
 from pathlib import Path
 
-from holdfast._network.settings import Tls
+from holdfast._shared.network.settings import Tls
 from holdfast.cli.certs.authority import Authority
 from holdfast.cli.certs.command import NODE_NAME
 from holdfast.cli.placement.access import AccessClient

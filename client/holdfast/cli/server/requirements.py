@@ -6,7 +6,7 @@ import importlib.util
 import sys
 from typing import Final
 
-from holdfast._process.distribution import conflict, install_command
+from holdfast._shared.distribution import conflict, install_command
 from holdfast.cli.commands import CommandError, note
 
 MODULES: Final = (

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from holdfast._process.distribution import install_command
+from holdfast._shared.distribution import install_command
 from holdfast.cli.commands import CommandError, Options, cluster_options, namespace_option, verb
 
 if TYPE_CHECKING:

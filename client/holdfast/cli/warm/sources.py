@@ -7,8 +7,8 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
-from holdfast._protocol.arguments import TTL_MS_MIN
-from holdfast._text_files import TextFileError
+from holdfast._shared.protocol.arguments import TTL_MS_MIN
+from holdfast._shared.text_files import TextFileError
 from holdfast.cli.commands import CommandError, Options, note
 from holdfast.cli.data.client import open_client
 from holdfast.cli.files.background import Batch, batches

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from holdfast import Outcome, PutResult, Reason, Served, SomeFailedError
 from holdfast._bulk import many
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import error
 from holdfast.testing import FakeClient
 from holdfast.types import Level

@@ -7,7 +7,7 @@ import holdfast
 import pytest
 from holdfast import Reason
 from holdfast._bulk import ranges
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.errors import error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap

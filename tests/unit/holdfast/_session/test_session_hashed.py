@@ -3,7 +3,7 @@
 import asyncio
 
 import holdfast
-from holdfast._protocol import wire
+from holdfast._shared.protocol import wire
 from holdfast.types import Level
 from holdfast.units import Units
 

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import holdfast
 import pytest
-from holdfast._network.credentials import CredentialFiles
-from holdfast._network.failures import explain
+from holdfast._shared.network.credentials import CredentialFiles
+from holdfast._shared.network.failures import explain
 from holdfast_node.config import ConfigError
 from holdfast_node.network import certificates
 from holdfast_node.network.certificates import NodeCertificates

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 import pytest
-from holdfast._protocol import wire
-from holdfast._shard_messages import shard_message, shard_of
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.shard_messages import shard_message, shard_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard

@@ -7,8 +7,8 @@ import holdfast
 import pytest
 from holdfast import BusyError, Outcome
 from holdfast._session.streams import liveness, stream
-from holdfast._session.streams.liveness import LivenessAction
 from holdfast._session.streams.stream import FRAME_BYTES_MAX
+from holdfast._shared.link.liveness import LivenessAction
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 

@@ -6,8 +6,8 @@ import socket
 import holdfast
 import pytest
 from holdfast import Level
-from holdfast._network import channels
 from holdfast._session.streams import stream, stream_pool
+from holdfast._shared.network import channels
 
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster
 
@@ -58,7 +58,7 @@ def test_a_stream_with_unanswered_calls_stays_open(monkeypatch):
             await node.until(lambda: any(operation.HasField("put") for operation in node.operations))
             cluster.move(10, (2,), aware=(2,))
             client._backend.learn_shards(
-                [holdfast._protocol.wire.shard(cluster.shard_message(cluster.groups[0]))]
+                [holdfast._shared.protocol.wire.shard(cluster.shard_message(cluster.groups[0]))]
             )
             await asyncio.sleep(0.2)
             still = len(node.streams)

@@ -7,7 +7,7 @@ import io
 from contextlib import suppress
 
 import pytest
-from holdfast._text_files import TextLines
+from holdfast._shared.text_files import TextLines
 from holdfast.cli.files.opening import Asked, open_file
 from holdfast.cli.files.problems import FileError
 from hypothesis import given

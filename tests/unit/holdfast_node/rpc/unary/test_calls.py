@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from holdfast._session.group_clocks import GroupClocks
+from holdfast._shared.link.group_clocks import GroupClocks
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from holdfast._network.settings import Tls
+from holdfast._shared.network.settings import Tls
 
 log = logging.getLogger("holdfast")
 

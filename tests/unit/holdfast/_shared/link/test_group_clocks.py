@@ -1,6 +1,6 @@
 """Estimates of group clocks, from which a write's not_after is computed."""
 
-from holdfast._session.group_clocks import GroupClocks
+from holdfast._shared.link.group_clocks import GroupClocks
 
 
 def test_a_group_clock_advances_with_the_local_clock():

@@ -11,7 +11,7 @@ import ssl
 import time
 from typing import Final
 
-from holdfast._network.credentials import Credentials
+from holdfast._shared.network.credentials import Credentials
 
 PROBE_S: Final = 2.0
 

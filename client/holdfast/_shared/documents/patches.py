@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from holdfast._protocol.argument_types import invalid, wrong_type
+from holdfast._shared.protocol.argument_types import invalid, wrong_type
 
 BYTES_MAX: Final = 64 << 10
 FIELDS_MAX: Final = 1000

@@ -1,8 +1,8 @@
 """The hand-written encoders produce the messages of the generated classes."""
 
 import pytest
-from holdfast._protocol import wire
-from holdfast._protocol.arguments import Compare, Step
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.errors import Reason, RefusedError, UnknownOutcomeError
 from holdfast.keys import KeyRange
 from holdfast.token import ENTRIES_MAX, BadTokenError, Token, TokenEntry

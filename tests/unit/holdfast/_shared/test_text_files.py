@@ -1,4 +1,4 @@
-"""holdfast._text_files: text as people save it, and a refusal that names line, bytes and cause."""
+"""holdfast._shared.text_files: text as people save it, and a refusal that names line, bytes and cause."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import subprocess
 import sys
 
 import pytest
-from holdfast._text_files import TextFileError, TextLines, read_text, undecoded
+from holdfast._shared.text_files import TextFileError, TextLines, read_text, undecoded
 
 TEXT = "name,place\nzoë,Łódź\n"
 
@@ -94,9 +94,9 @@ def test_a_gzip_bomb_is_refused_early():
 def test_the_module_is_light():
     """The node imports it at start: it loads neither the SDK nor gRPC."""
     code = (
-        "import sys, holdfast._text_files;"
+        "import sys, holdfast._shared.text_files;"
         " print([m for m in sys.modules if m.startswith(('holdfast.', 'grpc'))])"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
 
-    assert done.stdout.strip() == "['holdfast._text_files']"
+    assert done.stdout.strip() == "['holdfast._shared.text_files']"

@@ -15,11 +15,11 @@ from typing import Any, Final, Protocol
 import grpc
 from grpc import aio
 
-from holdfast._network.api_token import ApiToken, Metadata
-from holdfast._network.channel_pool import ChannelPool
-from holdfast._network.credentials import Credentials
-from holdfast._network.direct import MESSAGE_BYTES_MAX, OPENING
-from holdfast._protocol import wire
+from holdfast._shared.network.api_token import ApiToken, Metadata
+from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.direct import MESSAGE_BYTES_MAX, OPENING
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import types_pb2

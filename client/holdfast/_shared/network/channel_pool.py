@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
-from holdfast._network import failures
-from holdfast._network.credentials import Credentials
+from holdfast._shared.network import failures
+from holdfast._shared.network.credentials import Credentials
 
 DRAIN_S: Final = 30.0
 LOOKUP_S: Final = 1.0

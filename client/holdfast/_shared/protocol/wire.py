@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from holdfast._protocol.arguments import Compare, Step
-from holdfast._shard_messages import shard_of
+from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
 from holdfast.shardmap import Shard, ShardMap

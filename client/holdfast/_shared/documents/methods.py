@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
-from holdfast._documents import patches, schema
-from holdfast._documents.document import HEARD_EVERY_MS, SECTIONS, Document
-from holdfast._protocol.argument_types import invalid
+from holdfast._shared.documents import patches, schema
+from holdfast._shared.documents.document import HEARD_EVERY_MS, SECTIONS, Document
+from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import HoldfastError, Reason, RefusedError, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import cache_pb2 as cache

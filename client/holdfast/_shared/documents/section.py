@@ -15,8 +15,8 @@ import operator
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
-from holdfast._documents import patches
-from holdfast._documents.patches import Json, Path
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.patches import Json, Path
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 UNCONFIRMED_MAX: Final = 1000

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, TypeVar
 
-from holdfast._protocol.argument_types import invalid, octets, real, text, whole, wrong_type
+from holdfast._shared.protocol.argument_types import invalid, octets, real, text, whole, wrong_type
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE, VALUE_BYTES_MAX, KeyRange
 from holdfast.types import Level, WatchPoint
 

@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 import pytest
-from holdfast._protocol.arguments import (
+from holdfast._shared.protocol.arguments import (
     TTL_MS_MAX,
     TTL_MS_MIN,
     Compare,

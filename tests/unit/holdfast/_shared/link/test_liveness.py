@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast._session.streams.liveness import (
+from holdfast._shared.link.liveness import (
     CHECK_INTERVAL_S,
     HANG_S,
     HEDGE_AFTER_S,

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from holdfast._documents import patches
-from holdfast._documents.section import TRAIL_MIN, Section
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb

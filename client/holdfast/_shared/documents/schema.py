@@ -11,8 +11,8 @@ from functools import lru_cache
 from typing import Any, Final, NoReturn
 from urllib.parse import unquote
 
-from holdfast._documents import patches
-from holdfast._protocol.argument_types import invalid
+from holdfast._shared.documents import patches
+from holdfast._shared.protocol.argument_types import invalid
 
 EXPANDED_VALUES_MAX: Final = 40_000
 EXPANDED_LEVELS_MAX: Final = 128

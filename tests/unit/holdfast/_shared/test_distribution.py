@@ -10,7 +10,7 @@ from pathlib import Path
 
 import holdfast
 import pytest
-from holdfast._process.distribution import NAME, conflict, install_command
+from holdfast._shared.distribution import NAME, conflict, install_command
 
 from tests.repo.sources import ROOT
 

@@ -4,8 +4,8 @@ import asyncio
 
 import holdfast
 import pytest
-from holdfast._process import awake
 from holdfast._session.streams import stream
+from holdfast._shared.link import awake
 
 from tests import counted_time
 from tests.unit.holdfast.scripted_node import ScriptedCluster

@@ -6,8 +6,8 @@ import asyncio
 import threading
 
 import pytest
-from holdfast._process import dial_slots
-from holdfast._process.dial_slots import DialSlots
+from holdfast._shared.link import dial_slots
+from holdfast._shared.link.dial_slots import DialSlots
 
 
 async def settled() -> None:

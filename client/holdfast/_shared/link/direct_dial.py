@@ -11,10 +11,10 @@ import logging
 import random
 from typing import Any, Final, NamedTuple
 
-from holdfast._network.channels import Channels, describe
-from holdfast._network.direct import EOF, DirectConnection
-from holdfast._process import dial_slots
-from holdfast._protocol import wire
+from holdfast._shared.link import dial_slots
+from holdfast._shared.network.channels import Channels, describe
+from holdfast._shared.network.direct import EOF, DirectConnection
+from holdfast._shared.protocol import wire
 
 log = logging.getLogger("holdfast")
 

@@ -1,7 +1,7 @@
 """What follows a failed attempt."""
 
 import pytest
-from holdfast._session.retry import (
+from holdfast._shared.retry import (
     BACKOFF_MS_MAX,
     FREE_REDIRECTS,
     NEW_GROUP_WAIT_MS,

@@ -9,7 +9,7 @@ import math
 import holdfast
 import pytest
 from holdfast import Compare, InvalidError, InvalidTypeError, Step
-from holdfast._protocol.argument_types import octets, real, text, whole
+from holdfast._shared.protocol.argument_types import octets, real, text, whole
 from holdfast.testing import FakeClient
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster

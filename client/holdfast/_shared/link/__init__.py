@@ -1,0 +1,1 @@
+"""A connection to the Cache.Stream of one node, for the SDK and for nodes that forward."""
