@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import holdfast
-from holdfast.cli.certs.authority import Authority
+from holdfast_cli.certs.authority import Authority
 
 
 class Certificates:

@@ -18,7 +18,7 @@ from pathlib import Path
 import holdfast
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.patches import dumps
-from holdfast.cli.devices.fleet import SETTINGS
+from holdfast_cli.devices.fleet import SETTINGS
 
 from tests.bench import holdfast_side, percentiles
 from tests.bench.holdfast_side import Holdfast, elections

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import holdfast
 from holdfast import Level
-from holdfast.cli.bench.zipf import Zipf
+from holdfast_cli.bench.zipf import Zipf
 
 from tests.bench.load import Load
 

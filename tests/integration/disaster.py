@@ -20,8 +20,8 @@ import time
 from pathlib import Path
 
 import holdfast
-from holdfast.cli.backup.manifest import pieces
-from holdfast.cli.backup.store import Folder
+from holdfast_cli.backup.manifest import pieces
+from holdfast_cli.backup.store import Folder
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 
 from tests.certificates import variables

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import holdfast
 from click.testing import CliRunner
-from holdfast.cli.app import root
+from holdfast_cli.app import root
 
 from tests.certificates import Certificates, variables
 from tests.integration.process_cluster import ProcessCluster, eventually

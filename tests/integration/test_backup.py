@@ -9,9 +9,9 @@ from pathlib import Path
 import holdfast
 import pytest
 from holdfast import MarkKind
-from holdfast.cli.backup import store
-from holdfast.cli.backup.client import BackupClient
-from holdfast.cli.commands import CommandError
+from holdfast_cli.backup import store
+from holdfast_cli.backup.client import BackupClient
+from holdfast_cli.commands import CommandError
 
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import running, verified

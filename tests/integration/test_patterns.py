@@ -13,7 +13,6 @@ import holdfast
 import pytest
 import sqlalchemy as sql
 from click.testing import CliRunner
-from holdfast.cli.app import root
 from holdfast.patterns import (
     BlockingCached,
     BlockingLock,
@@ -23,6 +22,7 @@ from holdfast.patterns import (
     StoreError,
 )
 from holdfast_chaos.cluster.layout import free_ports
+from holdfast_cli.app import root
 
 from examples.settings_service import postgres
 from examples.settings_service.__main__ import fill

@@ -14,7 +14,7 @@ Described = dict[str, Any]
 
 def describe() -> Described:
     """Command -> its arguments in order, and its options by every spelling."""
-    from holdfast.cli.app import root
+    from holdfast_cli.app import root
 
     return {name: _verb(command) for name, command in sorted(_commands(root, "holdfast"))}
 

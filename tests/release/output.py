@@ -25,7 +25,7 @@ from click.testing import CliRunner, Result
 from tests.integration.process_cluster import eventually
 from tests.release import protocol_surface
 from tests.release.dev_ports import free_base_port
-from tests.unit.holdfast.cli.console import Console
+from tests.unit.holdfast_cli.console import Console
 
 Described = dict[str, Any]
 
@@ -240,8 +240,8 @@ def _run(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyTyp
 
 
 def _invoke(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyType({})) -> Result:
-    from holdfast.cli.app import root
-    from holdfast.cli.commands import Options
+    from holdfast_cli.app import root
+    from holdfast_cli.commands import Options
 
     options = Options()
     options.given["timeout_s"] = TIMEOUT_S

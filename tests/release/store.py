@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 import holdfast
-from holdfast.cli.data.watch import write_points
 from holdfast.types import Mark, MarkKind
 from holdfast.v1 import placement_pb2 as pb
+from holdfast_cli.data.watch import write_points
 
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import eventually, verified

@@ -99,7 +99,7 @@ def commands(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tup
 
 def cli_sections() -> str:
     """The help pages of all commands."""
-    from holdfast.cli.app import root
+    from holdfast_cli.app import root
 
     parts = []
     for name, command in commands(root):

@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # Top-level folder -> its import package.
 PACKAGES = {
     "client": "holdfast",
+    "cli": "holdfast_cli",
     "raft": "holdfast_raft",
     "cachenode": "holdfast_node",
     "chaos": "holdfast_chaos",
@@ -39,7 +40,7 @@ def _walk(top: Path) -> Iterator[Path]:
 
 @cache
 def package_files() -> tuple[Path, ...]:
-    """All Python files of the four packages, without stubs."""
+    """All Python files of the packages, without stubs."""
     found = (path for top, package in PACKAGES.items() for path in _walk(ROOT / top / package))
     return tuple(path for path in found if path.suffix == ".py" and not is_generated(path))
 

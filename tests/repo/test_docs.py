@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 import pytest
-from holdfast.cli.app import root
 from holdfast.errors import Reason
+from holdfast_cli.app import root
 
 from tests.repo import reference
 from tests.repo.sources import ROOT, shown, text_files

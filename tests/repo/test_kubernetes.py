@@ -12,7 +12,7 @@ import click
 import kubernetes_validate
 import pytest
 import yaml
-from holdfast.cli.app import root
+from holdfast_cli.app import root
 from holdfast_node.config import load
 from holdfast_node.config.addresses import peer_address
 from holdfast_node.limits import DIRECT_PORT_ABOVE

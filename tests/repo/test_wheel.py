@@ -25,11 +25,11 @@ SHIPPED = sorted(set(PACKAGES.values()) - {"holdfast_chaos"})
 # file -> why it may touch the environment.
 ENVIRONMENT = {
     "holdfast_node/__main__.py": "hands it to config.load, which knows the settings below and no others",
-    "holdfast/cli/server/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
+    "holdfast_cli/server/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
     "holdfast_node/rpc/device_port/supervisor.py": "passes it on to the process of the device port",
-    "holdfast/cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
-    "holdfast/cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
-    "holdfast/cli/context_file.py": "where the contexts of the command line are",
+    "holdfast_cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
+    "holdfast_cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
+    "holdfast_cli/context_file.py": "where the contexts of the command line are",
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS and HOLDFAST_DIRECT, if the program does not say",
     "holdfast/_shared/network/settings.py": "the credentials of a client, if the program gives none",
     "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import grpc
-from holdfast.cli.certs.authority import Authority
+from holdfast_cli.certs.authority import Authority
 
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.host_network import HostNetwork

@@ -7,7 +7,7 @@ import holdfast
 import pytest
 from holdfast import InvalidError, Reason, RefusedError
 from holdfast._connect import find_endpoints, parse_endpoints
-from holdfast.cli.commands import DEFAULT_ENDPOINT
+from holdfast_cli.commands import DEFAULT_ENDPOINT
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 

@@ -5,7 +5,7 @@ import socket
 
 import holdfast
 import pytest
-from holdfast.cli.placement.connection import PlacementConnection
+from holdfast_cli.placement.connection import PlacementConnection
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 

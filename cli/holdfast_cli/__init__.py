@@ -1,0 +1,48 @@
+"""The command line, `holdfast`.
+
+It needs the extra `cli` (click, rich, tomlkit). The commands `dev` and `serve` also need the extra `server`.
+
+Only this package uses click and rich. Importing it imports neither of them, so that the script can print a
+sentence instead of a traceback when the extra is not installed.
+
+Start with commands.py. data/ reads and writes keys, admin/ operates a cluster through the client in
+placement/, server/ runs nodes, bench/ measures a cluster.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import signal
+import sys
+
+from holdfast_cli.lazy import load_on_use
+
+load_on_use(__name__, "context", "context_file", "failures", "suggestions")
+
+# The packages of the extra `cli`.
+_EXTRA = {"click", "rich", "tomlkit", "cryptography", "fsspec"}
+
+
+def main() -> None:
+    """Entry point of the `holdfast` script."""
+    if os.getpid() == 1:  # in a container, process 1 has no default action for SIGTERM
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(128 + signal.SIGTERM))
+    elif signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C while modules load
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):  # None if it is closed
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # as keys and values are stored
+    try:
+        from holdfast_cli.app import root
+
+        if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+        root.main(prog_name="holdfast")
+    except ModuleNotFoundError as problem:
+        if (problem.name or "").partition(".")[0] not in _EXTRA:
+            raise
+        from holdfast._shared.distribution import install_command
+
+        sys.stderr.write(f"holdfast: {problem.name} is not installed: {install_command('cli')}\n")
+        sys.exit(1)

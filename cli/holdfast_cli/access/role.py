@@ -1,0 +1,121 @@
+"""`holdfast role ...`: roles and their rights."""
+
+from __future__ import annotations
+
+import click
+
+from holdfast_cli.access.calls import Fields, ask, change, print_rows, right_cells
+from holdfast_cli.commands import Function, Options, cluster_options, noun, verb
+from holdfast_cli.output import parse_bytes
+
+PERMISSIONS = ("read", "write", "admin", "monitor", "device")
+
+_GRANT = """
+# Read a whole namespace
+$ holdfast role grant reader read -n devices
+
+# Let each device use its own keys: {user} is the name of the caller
+$ holdfast role grant device read write -n devices --prefix '{user}/'
+
+# Let each device sync its own document
+$ holdfast role grant sensor device -n fleet
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "role", "Manages roles and their rights.", _GRANT)
+    verb(group, "create", "# Create a role without rights\n$ holdfast role create reader")(create)
+    verb(group, "list", "# List all roles with their rights\n$ holdfast role list")(list_roles)
+    verb(group, "show", "# Show the rights of a role\n$ holdfast role show reader")(show)
+    verb(group, "grant", _GRANT)(grant)
+    verb(group, "revoke", "# Take a right away\n$ holdfast role revoke reader read -n devices")(revoke)
+    verb(group, "delete", "# Delete a role that no user has\n$ holdfast role delete reader")(delete)
+
+
+def _print(options: Options, found: Fields | list[Fields]) -> None:
+    def rows(role: Fields) -> list[tuple[str | None, ...]]:
+        return [(role["name"], *right_cells(right)) for right in role["rights"]] or [
+            (role["name"], "", "", "")
+        ]
+
+    print_rows(options, found, ("ROLE", "PERMISSION", "NAMESPACE", "PREFIX"), rows)
+
+
+def _right_options(function: Function) -> Function:
+    function = cluster_options(function)
+    function = click.option("--prefix", help="Only keys that start with this. Default: all keys.")(function)
+    function = click.option("-n", "--namespace", "where", required=True, help="Or '*' for all.")(function)
+    function = click.argument("permissions", nargs=-1, required=True, type=click.Choice(PERMISSIONS))(
+        function
+    )
+    return click.argument("name")(function)
+
+
+def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[Fields]:
+    if prefix is not None and (
+        not prefix or prefix.endswith("*")
+    ):  # empty: perhaps a variable that is not set
+        raise click.UsageError("--prefix is the start of the keys, without *. For all keys, leave it out")
+    where = {"namespace": namespace, "prefix": parse_bytes(prefix or "")}
+    return [{"permission": f"PERMISSION_{each.upper()}", **where} for each in dict.fromkeys(permissions)]
+
+
+@click.argument("name")
+@cluster_options
+@click.pass_obj
+def create(options: Options, name: str) -> None:
+    """Creates a role. The roles admin, monitor and backup are built in."""
+    change(
+        options,
+        "SetRole",
+        f"role {name} is created; `holdfast role grant` gives it rights",
+        name=name,
+        create=True,
+    )
+
+
+@cluster_options
+@click.pass_obj
+def list_roles(options: Options) -> None:
+    """Lists all roles with their rights."""
+    _print(options, ask(options, "ListRoles")["roles"])
+
+
+@click.argument("name")
+@cluster_options
+@click.pass_obj
+def show(options: Options, name: str) -> None:
+    """Shows the rights of one role."""
+    _print(options, ask(options, "ListRoles", name=name or " ")["roles"][0])
+
+
+@_right_options
+@click.pass_obj
+def grant(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
+    """Gives a role rights.
+
+    write does not include read. admin includes both, and changing or deleting the namespace; on '*' it is
+    everything. monitor, only on '*', shows nodes, shards and metrics. device lets a caller report to the
+    device document of its own name, and read its settings.
+    """
+    change(
+        options, "SetRole", f"role {name} is changed", name=name, grant=_rights(permissions, where, prefix)
+    )
+
+
+@_right_options
+@click.pass_obj
+def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
+    """Takes rights from a role, exactly as they were granted."""
+    change(
+        options, "SetRole", f"role {name} is changed", name=name, revoke=_rights(permissions, where, prefix)
+    )
+
+
+@click.argument("name")
+@cluster_options
+@click.pass_obj
+def delete(options: Options, name: str) -> None:
+    """Deletes a role that no user has."""
+    change(options, "DeleteRole", f"role {name} is deleted", name=name)

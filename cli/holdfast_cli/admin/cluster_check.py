@@ -1,0 +1,181 @@
+"""`holdfast cluster check`: every check there is, including a comparison of all replicas.
+
+The comparison is in placement/comparison.py, the other checks are in problems.py.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.admin.problems import (
+    group_name,
+    node_problems,
+    plan_problems,
+    shard_problems,
+    skew_problems,
+    spread_problems,
+)
+from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, cluster_options, note, verb
+from holdfast_cli.output import namespace_text, print_json, print_table
+from holdfast_cli.parameters import SECONDS
+from holdfast_cli.placement import comparison as replicas
+from holdfast_cli.placement import planning, plans
+from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.overview import Overview, best_replica
+
+if TYPE_CHECKING:
+    from holdfast.shardmap import Shard
+
+    from holdfast_cli.placement.client import PlacementClient
+    from holdfast_cli.placement.comparison import Comparison
+
+EXAMPLES = """
+# Print one line for each shard, then one for each problem; exit code 1 if there is any
+$ holdfast cluster check
+
+# After a restart: give a node that does not answer yet 30 s
+$ holdfast cluster check --wait 30s
+
+# List the problems in a script
+$ holdfast cluster check -o json | jq -r '.[].complaints[]'
+"""
+
+
+def register(group: click.Group) -> None:
+    """Registers the command."""
+    verb(group, "check", EXAMPLES)(check)
+
+
+def comparison_problems(shard: Shard, comparison: Comparison) -> Iterable[str]:
+    """Replicas that differ or could not be compared."""
+    if comparison.state == "different":
+        digests = ", ".join(f"node {node} {digest}" for node, digest in sorted(comparison.digests.items()))
+        yield (
+            f"the replicas of {group_name(shard)} differ at index {comparison.applied_index}: {digests}."
+            " This is a bug: keep the data directories of these nodes and report it"
+        )
+    elif comparison.state == "unknown":
+        nodes = ",".join(map(str, sorted(comparison.digests))) or "none"
+        yield (
+            f"the replicas of {group_name(shard)} could not be compared: only these nodes gave a digest at"
+            f" the same index: {nodes}. Wait longer with --wait"
+        )
+
+
+async def _planner_problems(placement: PlacementClient, overview: Overview) -> list[str]:
+    """Overdue plans, and imbalance that the planner should have removed.
+
+    Not checked if the placement group does not answer, or is too old to have a planner.
+    """
+    try:
+        running = await plans.plans(placement, ended=False)
+        settings = await planning.planning(placement)
+    except (CommandError, HoldfastError) as problem:
+        note(f"plans and balance were not checked: {problem}")
+        return []
+    found = list(plan_problems(running, time.time() * 1000))
+    if "balance" in settings.paused:
+        note("balance was not checked: balancing is paused (`holdfast plan resume balance`)")
+        return found
+    if any(best_replica(shard, overview.replicas) is None for shard in overview.shards):
+        note("balance was not checked: the size of some shards is not known")
+        return found
+    skew_percent = settings.skew_percent or 10
+    return found + list(skew_problems(overview.shards, overview.nodes, overview.replicas, skew_percent))
+
+
+class Result(NamedTuple):
+    """What was found: for the cluster as a whole, and for each group."""
+
+    cluster_problems: list[str]
+    groups: list[tuple[Shard, Comparison, list[str]]]
+
+
+async def _check(placement: PlacementClient, wait_s: float) -> Result:
+    overview, comparisons = await replicas.compare_all(placement, wait_s)
+    groups = []
+    for shard, comparison in zip(overview.groups, comparisons, strict=True):
+        problems = [
+            *shard_problems(overview, shard),
+            *comparison_problems(shard, comparison),
+            *spread_problems(shard, overview.nodes),
+        ]
+        groups.append((shard, comparison, problems))
+    return Result([*node_problems(overview), *await _planner_problems(placement, overview)], groups)
+
+
+@click.option(
+    "--wait", "wait_s", type=SECONDS, default=10.0,
+    help="How long to wait for replicas that do not answer, or are not at the same index. The time that nodes"
+    " need to read their data is not limited. Default: 10s.",
+)  # fmt: skip
+@cluster_options
+@click.pass_obj
+@click.pass_context
+def check(ctx: click.Context, options: Options, wait_s: float) -> None:
+    """Checks everything, including that replicas are identical.
+
+    \b
+    For every shard, and for the placement group:
+    - it has a leader with a quorum
+    - all replicas have the same state at the same log index
+    - its replicas are spread over as many zones and hosts as possible
+    For the cluster:
+    - no node is down
+    - no plan is overdue
+    - every node has its share of data and leaders
+
+    Each node reads all its data, about a million keys in a few seconds. Reads and writes continue. Ctrl-C
+    ends the check.
+
+    Exit code 1: there is a problem, or replicas could not be compared because one does not answer.
+    """  # noqa: D301 click keeps the line breaks after \b
+    result = ask_placement(options, lambda placement: _check(placement, wait_s))
+    found = result.cluster_problems + [problem for _, _, problems in result.groups for problem in problems]
+    if options.is_json:
+        print_json([_row_fields(*row) for row in result.groups] + _cluster_row(result.cluster_problems))
+    else:
+        print_table(
+            ("SHARD", "NAMESPACE", "REPLICAS", "INDEX", "NODES", "RESULT"),
+            [
+                (
+                    shard.group, namespace_text(shard.namespace), comparison.state, comparison.applied_index,
+                    sorted(comparison.digests), "problem" if problems else "ok",
+                )
+                for shard, comparison, problems in result.groups
+            ],
+        )  # fmt: skip
+        for problem in found:
+            note(problem)
+    if found:
+        ctx.exit(EXIT_ERROR)
+
+
+def _row_fields(shard: Shard, comparison: Comparison, problems: list[str]) -> dict[str, Any]:
+    return {
+        "shard": comparison.shard,
+        "namespace": namespace_text(shard.namespace),
+        "replicas": comparison.state,
+        "applied_index": comparison.applied_index,
+        "digests": {str(node): digest for node, digest in sorted(comparison.digests.items())},
+        "complaints": problems,
+    }
+
+
+def _cluster_row(problems: list[str]) -> list[dict[str, Any]]:
+    """The row for the cluster as a whole, if it has problems: it has no shard."""
+    if not problems:
+        return []
+    empty: dict[str, Any] = {
+        "shard": None,
+        "namespace": None,
+        "replicas": None,
+        "applied_index": None,
+        "digests": {},
+    }
+    return [{**empty, "complaints": problems}]

@@ -1,0 +1,292 @@
+"""`holdfast namespace ...`: separate sets of keys, each with its own policy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+import click
+from holdfast.keys import NAMESPACE
+
+from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, noun, verb
+from holdfast_cli.confirmation import confirm_deletion
+from holdfast_cli.output import bytes_field, parse_bytes, print_json, print_table, size_text
+from holdfast_cli.parameters import BYTES
+from holdfast_cli.placement import namespaces
+from holdfast_cli.placement.calls import ask_placement
+
+if TYPE_CHECKING:
+    from holdfast_cli.placement.client import PlacementClient
+    from holdfast_cli.placement.namespaces import NamespaceChange, NamespaceFacts
+
+EXAMPLES = """
+# List all namespaces with their policies and sizes
+$ holdfast namespace list
+
+# Create a namespace that never evicts keys
+$ holdfast namespace create alarms --noevict
+"""
+
+_LIST = """
+# List all namespaces with their policies and sizes
+$ holdfast namespace list
+"""
+
+_SHOW = """
+# Show the policy of one namespace
+$ holdfast namespace show default
+"""
+
+_CREATE = """
+# Never evict keys; at most 256 MiB per shard
+$ holdfast namespace create alarms --budget 256MiB --noevict
+
+# Four shards; keys of one device, such as device/17/mode, always stay in the same shard
+$ holdfast namespace create fleet --unit 2 --cut device/3 --cut device/5 --cut device/7
+
+# Keys that start with a serial number, spread evenly over eight shards by hash
+$ holdfast namespace create devices --unit 1 --hashed --shards 8
+"""
+
+_SET = """
+# Change the budget
+$ holdfast namespace set fleet --budget 512MiB
+
+# Keep five replicas of each shard; the planner adds them
+$ holdfast namespace set alarms --replicas 5 --noevict
+"""
+
+_DELETE = """
+# On a terminal, asks for the name again
+$ holdfast namespace delete fleet
+
+# In a script
+$ holdfast namespace delete fleet --confirm fleet
+
+# Show what would be deleted
+$ holdfast namespace delete fleet --dry-run
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "namespace", "Manages namespaces and their policies.", EXAMPLES)
+    verb(group, "list", _LIST)(list_namespaces)
+    verb(group, "create", _CREATE)(create)
+    verb(group, "set", _SET)(set_policy)
+    verb(group, "show", _SHOW)(show)
+    verb(group, "delete", _DELETE)(delete)
+
+
+def namespace_fields(namespace: NamespaceFacts) -> dict[str, Any]:
+    """The JSON fields of a namespace. A null budget is the default budget."""
+    return {
+        "name": namespace.name,
+        "budget_bytes": namespace.budget_bytes or None,
+        "eviction": namespace.eviction,
+        "strict_ttl": namespace.strict_ttl,
+        "replicas": namespace.replicas,
+        "unit_parts": namespace.unit_parts,
+        **bytes_field("unit_separator", namespace.unit_separator),
+        "hashed": namespace.hashed,
+        "shards": namespace.shards,
+        "keys": None if namespace.uncounted_shards else namespace.keys,
+        "bytes": None if namespace.uncounted_shards else namespace.bytes,
+        "uncounted_shards": namespace.uncounted_shards,
+    }
+
+
+def _policy_text(namespace: NamespaceFacts) -> str:
+    budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
+    words = [f"eviction {namespace.eviction}", f"budget {budget}", f"{namespace.replicas} replicas"]
+    if namespace.unit_parts:
+        words.append(f"unit of {namespace.unit_parts} key parts")
+    words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
+    return ", ".join(words)
+
+
+@cluster_options
+@click.pass_obj
+def list_namespaces(options: Options) -> None:
+    """Lists all namespaces with their policies and sizes."""
+    found = ask_placement(options, namespaces.namespaces)
+    if options.is_json:
+        print_json([namespace_fields(entry) for entry in found])
+        return
+    print_table(
+        ("NAMESPACE", "SHARDS", "KEYS", "SIZE", "POLICY"),
+        [(n.name, n.shards, *_content_texts(n), _policy_text(n)) for n in found],
+    )
+
+
+def _content_texts(namespace: NamespaceFacts) -> tuple[str | None, str | None]:
+    """The number of keys and their size. `>=`: some shards have no leader that reports them."""
+    if namespace.uncounted_shards >= namespace.shards > 0:
+        return None, None
+    least = ">= " if namespace.uncounted_shards else ""
+    return f"{least}{namespace.keys}", f"{least}{size_text(namespace.bytes)}"
+
+
+@click.argument("name")
+@cluster_options
+@click.pass_obj
+def show(options: Options, name: str) -> None:
+    """Shows one namespace with its policy and size."""
+    known = ask_placement(options, namespaces.namespaces)
+    found = next((entry for entry in known if entry.name == name), None)
+    if found is None:
+        names = ", ".join(entry.name for entry in known) or "none"
+        raise CommandError(f"no namespace {name!r}; the namespaces are {names}")
+    if options.is_json:
+        print_json(namespace_fields(found))
+        return
+    rows = [(field.replace("_", " "), value) for field, value in namespace_fields(found).items()]
+    print_table(("FIELD", "VALUE"), rows)
+
+
+def _change(
+    options: Options, change: Callable[[PlacementClient], Coroutine[Any, Any, NamespaceChange]], text: str, *,
+    dry_run: bool,
+) -> None:  # fmt: skip
+    """Sends a request that changes a namespace. Prints the server's sentence about it, or else `text`."""
+    changed = ask_placement(
+        options, change, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
+    )
+    if options.is_json:
+        fields = namespace_fields(changed.namespace)
+        print_json({**fields, "explanation": changed.explanation, "dry_run": dry_run})
+        return
+    note(changed.explanation or text)
+    if dry_run:
+        note("dry run: nothing was changed")
+
+
+def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | None) -> bytes:
+    separator = parse_bytes(value) if value is not None else b"/"
+    if len(separator) != 1:
+        raise click.BadParameter(f"{value!r} is not one byte")
+    return separator
+
+
+BUDGET = click.option(
+    "--budget", "budget_bytes", type=BYTES, help="Maximum size of the keys in one shard, such as 256MiB."
+)
+
+
+@click.argument("name")
+@BUDGET
+@click.option(
+    "--noevict", is_flag=True, help="When the budget is full, refuse writes instead of evicting keys."
+)
+@click.option(
+    "--strict-ttl", is_flag=True,
+    help="Never return an expired key, by the clock of the replica that answers.",
+)  # fmt: skip
+@click.option(
+    "--replicas", type=click.IntRange(1, 7), default=3, show_default=True, help="Replicas of each shard."
+)
+@click.option(
+    "--unit", "unit_parts", type=click.IntRange(0, 16), default=0,
+    help="Keys that share this many leading parts form a unit and always stay in the same shard."
+    " Default: each key is its own unit.",
+)  # fmt: skip
+@click.option("--unit-separator", callback=_one_byte, help="The byte between the parts of a key. Default: /.")
+@click.option(
+    "--hashed", is_flag=True,
+    help="Distribute keys by the hash of their unit. Use it for keys that grow, such as serial numbers.",
+)  # fmt: skip
+@click.option(
+    "--shards", type=click.IntRange(1, 4096), help="Initial number of shards. Needs --hashed or --cut."
+)
+@click.option(
+    "--cut", "cuts", multiple=True, metavar="KEY", help="Start a new shard at this key. May be repeated."
+)
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def create(
+    options: Options, name: str, budget_bytes: int | None, noevict: bool, strict_ttl: bool, replicas: int,
+    unit_parts: int, unit_separator: bytes, hashed: bool, shards: int | None, cuts: tuple[str, ...],
+    dry_run: bool,
+) -> None:  # fmt: skip
+    """Creates a namespace.
+
+    NAME has 1 to 64 characters of a-z 0-9 . _ - and starts and ends with a letter or digit.
+
+    With --hashed, keys are only ordered within a unit. A scan, delete or watch over more than one unit
+    reaches every shard.
+    """
+    if not NAMESPACE.match(name):
+        raise click.UsageError(f"{name!r} is not a valid name: use 1 to 64 characters of a-z 0-9 . _ -")
+    at = tuple(sorted(map(parse_bytes, cuts)))
+    if hashed and at:
+        raise click.UsageError("--cut does not work with --hashed, which splits by hash: use --shards")
+    if not hashed and shards not in (None, len(at) + 1):
+        raise click.UsageError(f"--shards {shards} needs {shards - 1} --cut options, or --hashed")
+    wanted = namespaces.NamespaceFacts(
+        name=name,
+        budget_bytes=budget_bytes or 0,
+        eviction="noevict" if noevict else "clock",
+        strict_ttl=strict_ttl,
+        replicas=replicas,
+        unit_parts=unit_parts,
+        unit_separator=unit_separator,
+        hashed=hashed,
+        shards=shards or len(at) + 1,
+    )
+    _change(
+        options, lambda placement: namespaces.create(placement, wanted, cuts=at, dry_run=dry_run),
+        f"namespace {name} is created", dry_run=dry_run,
+    )  # fmt: skip
+
+
+@click.argument("name")
+@BUDGET
+@click.option(
+    "--noevict/--evict", default=None, help="When the budget is full, refuse writes, or evict keys."
+)
+@click.option("--strict-ttl/--no-strict-ttl", default=None, help="Whether to never return an expired key.")
+@click.option(
+    "--replicas", type=click.IntRange(1, 7), help="Replicas of each shard. The planner adds or removes them."
+)
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def set_policy(
+    options: Options, name: str, budget_bytes: int | None, noevict: bool | None, strict_ttl: bool | None,
+    replicas: int | None, dry_run: bool,
+) -> None:  # fmt: skip
+    """Changes the policy of a namespace.
+
+    Settings without an option stay as they are. --unit and --hashed of `namespace create` cannot be changed.
+    """
+    if (budget_bytes, noevict, strict_ttl, replicas) == (None, None, None, None):
+        raise click.UsageError("nothing to change: give --budget, --noevict, --strict-ttl or --replicas")
+    _change(
+        options,
+        lambda placement: namespaces.set_policy(
+            placement, name, budget_bytes=budget_bytes, noevict=noevict, strict_ttl=strict_ttl,
+            replicas=replicas, dry_run=dry_run,
+        ),
+        f"namespace {name} is changed", dry_run=dry_run,
+    )  # fmt: skip
+
+
+@click.argument("name")
+@click.option("--confirm", metavar="NAME", help="Repeat the name. Without it, a terminal asks for it.")
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> None:
+    """Deletes a namespace and all its keys.
+
+    This cannot be undone.
+    """
+    if not dry_run:
+        options.note_cluster()
+        confirm_deletion(name, confirm)
+    _change(
+        options,
+        lambda placement: namespaces.delete(placement, name, name, dry_run=dry_run),
+        f"namespace {name} is deleted", dry_run=dry_run,
+    )  # fmt: skip

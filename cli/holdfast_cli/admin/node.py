@@ -1,0 +1,154 @@
+"""`holdfast node list` and `node show`. The commands that change nodes are in the modules node_*.py."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.admin import node_drain, node_reset, node_settings
+from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.output import age_text, namespace_text, print_json, print_table, range_text, size_text
+from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.overview import (
+    Overview,
+    fetch_overview,
+    node_fields,
+    replica_fields,
+    scheduling_state,
+    unknown_replica_fields,
+)
+
+if TYPE_CHECKING:
+    from holdfast.shardmap import Shard
+
+    from holdfast_cli.placement.client import NodeFacts
+
+EXAMPLES = """
+# List all nodes
+$ holdfast node list
+
+# Keep the planner from replacing node 3 while it restarts
+$ holdfast node cordon 3 --for 10m
+
+# Remove node 3 from the cluster
+$ holdfast node drain 3 --wait
+$ holdfast node remove 3
+"""
+
+_LIST = """
+# List all nodes
+$ holdfast node list
+
+# Print the process id of node 1
+$ holdfast node list -o json | jq '.[] | select(.id == 1) | .pid'
+"""
+
+_SHOW = """
+# Show node 2 and its replicas
+$ holdfast node show 2
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "node", "Lists and changes the nodes of the cluster.", EXAMPLES)
+    verb(group, "list", _LIST)(list_nodes)
+    verb(group, "show", _SHOW)(show)
+    node_settings.register(group)
+    node_drain.register(group)
+    node_reset.register(group)
+
+
+@cluster_options
+@click.pass_obj
+def list_nodes(options: Options) -> None:
+    """Lists all nodes.
+
+    STATE is up or down. SCHEDULING is whether the planner places replicas on the node: serving (yes),
+    cordoned, draining or expected to join (no).
+    """
+    nodes = ask_placement(options, lambda placement: placement.nodes())
+    rows = [node_fields(node) for node in nodes]
+    if options.is_json:
+        print_json(rows)
+        return
+    columns = {
+        "id": "NODE", "address": "ADDRESS", "http": "HTTP", "zone": "ZONE", "state": "STATE",
+        "standing": "SCHEDULING", "pid": "PID", "version": "VERSION", "replicas": "REPLICAS",
+        "leaders": "LEADERS",
+    }  # fmt: skip
+    print_table(
+        [*columns.values(), "SIZE"],
+        [
+            [*(row[name] for name in columns), None if row["bytes"] is None else size_text(row["bytes"])]
+            for row in rows
+        ],
+    )
+
+
+def _scheduling_text(node: NodeFacts) -> str:
+    """The node's scheduling state with its details."""
+    now_ms = time.time() * 1000
+    text = scheduling_state(node, now_ms)
+    if text == "cordoned":
+        text += f" for {age_text((node.cordoned_until_ms - now_ms) / 1000)} more"
+    if node.is_placed:
+        text += f", weight {node.weight}" + f", busy {node.busy_percent} %" * (node.heard_ms_ago > 0)
+    labels = ",".join(f"{name}={value}" for name, value in node.labels)
+    return text + (f", labels {labels}" if labels else "")
+
+
+@click.argument("node", type=int)
+@cluster_options
+@click.pass_obj
+def show(options: Options, node: int) -> None:
+    """Shows a node and its replicas.
+
+    They include its replica of the placement group, if it has one.
+    """
+    overview = ask_placement(options, fetch_overview)
+    found = next((entry for entry in overview.nodes if entry.id == node), None)
+    if found is None:
+        raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
+    rows = _replicas_on(overview, node)
+    if options.is_json:
+        replicas = [
+            {"shard": shard.group, "namespace": namespace_text(shard.namespace), **fields}
+            for shard, fields in rows
+        ]
+        own = {"clock_offset_ms": found.clock_offset_ms, "unanswered": [node] * (node in overview.unanswered)}
+        # Here `replicas` is the list; in `node list` it is the number.
+        print_json({**node_fields(found), **own, "replicas": replicas})
+        return
+    pid = found.pid or "unknown"
+    note(
+        f"node {node} at {found.address}: {found.state}, pid {pid}, clock offset"
+        f" {found.clock_offset_ms:+d} ms"
+    )
+    note(_scheduling_text(found))
+    print_table(
+        ("SHARD", "NAMESPACE", "RANGE", "ROLE", "TERM", "APPLIED", "QUORUM", "KEYS"),
+        [
+            (
+                shard.group, namespace_text(shard.namespace), range_text(shard) if shard.namespace else None,
+                fields["role"], fields["term"], fields["applied_index"], fields["has_quorum"],
+                fields["keys"] if shard.namespace else None,
+            )
+            for shard, fields in rows
+        ],
+    )  # fmt: skip
+    if node in overview.unanswered:
+        note(f"node {node} {overview.unanswered[node]}; its replicas are listed as in the shard map")
+
+
+def _replicas_on(overview: Overview, node: int) -> list[tuple[Shard, dict[str, Any]]]:
+    """The replicas on a node. If it does not answer, those of the map, without their state."""
+    if node not in overview.unanswered:
+        return [(entry.shard, replica_fields(entry)) for entry in overview.replicas if entry.node == node]
+    return [
+        (shard, unknown_replica_fields(node))
+        for shard in overview.groups
+        if any(replica.node == node for replica in shard.replicas)
+    ]

@@ -1,0 +1,124 @@
+"""`holdfast node drain`: moves all replicas off a node and optionally waits until it has none."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+
+from holdfast_cli.admin.node_settings import change_node, print_change
+from holdfast_cli.commands import (
+    EXIT_REFUSED,
+    CommandError,
+    Options,
+    cluster_options,
+    dry_run_option,
+    note,
+    verb,
+)
+from holdfast_cli.output import count_text
+from holdfast_cli.parameters import ID
+from holdfast_cli.placement import nodes
+from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.progress import Step, wait_option, wait_until_done
+
+if TYPE_CHECKING:
+    from holdfast_cli.placement.client import NodeFacts, PlacementClient
+
+EXAMPLES = """
+# Move all replicas off node 3 and wait until it has none
+$ holdfast node drain 3 --wait
+
+# Show what that would move
+$ holdfast node drain 3 --dry-run
+
+# Cancel the drain
+$ holdfast node uncordon 3
+"""
+
+
+def register(group: click.Group) -> None:
+    """Registers the command."""
+    verb(group, "drain", EXAMPLES)(drain)
+
+
+class DrainState(NamedTuple):
+    """How many replicas a node still has, and whether it is still draining."""
+
+    replicas: int
+    is_draining: bool
+    node: NodeFacts | None
+
+
+async def read_state(placement: PlacementClient, node: int) -> DrainState:
+    """Counts replicas in the map and in the placement group's own count, and takes the larger number.
+
+    Either of the two may be out of date. The placement group's replica is in neither, so it is added.
+    Raises CommandError when the placement group does not answer: only it knows whether the node is draining.
+    """
+    _, shards, group = await placement.map()
+    known = await placement.nodes()
+    # The list has the placement group's data of all nodes, or of none if its leader does not answer. A single
+    # node may lack it: `is_placed` is false for an initial node that has never started.
+    if not any(entry.is_placed for entry in known):
+        raise CommandError("the placement group does not answer")
+    found = next((entry for entry in known if entry.id == node), None)
+    mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in shards.shards)
+    counted = found.replicas if found is not None and found.is_placed else 0
+    own = group is not None and any(replica.node == node for replica in group.replicas)
+    return DrainState(max(mapped, counted) + own, found is not None and found.draining, found)
+
+
+def wait_until_drained(options: Options, node: int) -> DrainState:
+    """Returns when the node has no replicas. Raises CommandError when another command ended the drain."""
+    most = 0
+
+    def step_of(state: DrainState) -> Step:
+        nonlocal most
+        most = max(most, state.replicas)
+        text = f"{state.replicas} of {most} replicas left" if most else "no replicas left"
+        return Step(most - state.replicas, most, text, not state.replicas or not state.is_draining)
+
+    state = ask_placement(
+        options,
+        lambda placement: wait_until_done(
+            lambda: read_state(placement, node), step_of, f"draining node {node}"
+        ),
+        continues=f"node {node} continues to drain; `holdfast node drain {node} --wait` follows it,"
+        f" `holdfast node uncordon {node}` cancels it",
+    )
+    if state.replicas:
+        raise CommandError(
+            f"another command cancelled the drain of node {node}; it still has"
+            f" {count_text(state.replicas, 'replica')}",
+            EXIT_REFUSED,
+        )
+    return state
+
+
+@click.argument("node", type=ID)
+@wait_option(default=False)
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def drain(options: Options, node: int, wait: bool, dry_run: bool) -> None:
+    """Moves all replicas off a node.
+
+    The node gets no new replicas either. `holdfast node uncordon` cancels the drain.
+    """
+    changed = change_node(
+        options,
+        lambda placement: nodes.update(placement, node, draining=True, dry_run=dry_run),
+        dry_run=dry_run,
+    )
+    if dry_run or not wait:
+        text = f"node {node} is draining; `holdfast node drain {node} --wait` waits until it has no replicas"
+        print_change(options, changed, text, dry_run=dry_run)
+        return
+    if not options.is_json:
+        note(changed.explanation or f"node {node} is draining")
+    state = wait_until_drained(options, node)
+    text = f"node {node} has no replicas"
+    print_change(options, changed._replace(node=state.node or changed.node, explanation=text), text)
+    if not options.is_json:
+        note(f"to remove it from the cluster: holdfast node remove {node}")

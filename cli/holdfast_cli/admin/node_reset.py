@@ -1,0 +1,83 @@
+"""`holdfast node reset`: sets a damaged data directory aside. Works on files and connects to no cluster."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import click
+
+from holdfast_cli.commands import CommandError, Options, dry_run_option, note, output_option, verb
+from holdfast_cli.output import print_json
+
+# Defined in holdfast_node.data_directory, which is not installed without the server.
+LOCK_FILE = "LOCK"
+IDENTITY_FILE = "node.json"
+
+EXAMPLES = """
+# The WAL of a stopped node is damaged and there is no backup: set its data aside
+$ holdfast node reset --data ./.holdfast/node-2/data --yes
+
+# Show what that would do
+$ holdfast node reset --data ./.holdfast/node-2/data --dry-run
+"""
+
+
+def register(group: click.Group) -> None:
+    """Registers the command."""
+    verb(group, "reset", EXAMPLES)(reset)
+
+
+@click.option(
+    "--data", "folder", required=True, type=click.Path(path_type=Path, exists=True, file_okay=False),
+    help="The node's data directory.",
+)  # fmt: skip
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
+@output_option
+@click.pass_obj
+def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
+    """Renames the data directory of a stopped node.
+
+    Use it only for a damaged WAL that you cannot restore. Nothing is deleted, but data that only this node
+    had is lost to the cluster, which continues with its other replicas.
+
+    Without its data the node cannot return under its old id: the other nodes refuse it. Start it with
+    `holdfast serve --join`, and it becomes a new node with a new id. The planner replaces the old replicas;
+    then `holdfast node remove` removes the old id. The folders of the host's other `processes` stay.
+    """
+    if not (folder / IDENTITY_FILE).is_file():
+        raise CommandError(f"{folder} is not a node's data directory: it has no {IDENTITY_FILE}")
+    if not yes and not dry_run:
+        click.confirm(
+            f"Rename {folder}? The node cannot return to the cluster under its id", abort=True, err=True
+        )
+    aside = folder.with_name(f"{folder.name}.reset-{time.strftime('%Y%m%dT%H%M%S')}")
+    import fcntl  # exists on Unix only, and other commands load this module everywhere
+
+    with (folder / LOCK_FILE).open("a+") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            lock.seek(0)
+            raise CommandError(
+                f"{folder} is in use by pid {lock.read().strip()}: stop the node first"
+            ) from None
+        if not dry_run:
+            try:
+                os.rename(folder, aside)  # noqa: PTH104 the lock is held on the folder's own file
+                for other in list(aside.glob("process-*")):
+                    folder.mkdir(mode=0o700, exist_ok=True)
+                    os.chown(folder, aside.stat().st_uid, aside.stat().st_gid)
+                    other.rename(folder / other.name)
+            except OSError as problem:
+                raise CommandError(f"cannot rename {folder} to {aside}: {problem.strerror}") from None
+    if options.is_json:
+        print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run})
+    else:
+        note(
+            f"would rename {folder} to {aside}; nothing was changed"
+            if dry_run
+            else f"renamed {folder} to {aside}"
+        )

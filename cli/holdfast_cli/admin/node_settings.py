@@ -1,0 +1,223 @@
+"""`holdfast node add|set|cordon|uncordon|remove`: the settings by which the planner places replicas.
+
+These commands move no data themselves. The planner acts on the new settings; `holdfast plan explain` shows
+how.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, verb
+from holdfast_cli.output import age_text, print_json
+from holdfast_cli.parameters import ID, LABEL, MILLISECONDS
+from holdfast_cli.placement import nodes
+from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.overview import node_fields
+
+if TYPE_CHECKING:
+    from holdfast_cli.placement.client import PlacementClient
+    from holdfast_cli.placement.nodes import NodeChange
+
+_ADD = """
+# Register a node before it joins, with its zone
+$ holdfast node add 10.0.2.7:7400 --zone b
+
+# Then start it on its machine
+$ holdfast serve --join 10.0.1.5:7400
+
+# A larger machine takes twice the share of data
+$ holdfast node add 10.0.2.8:7400 --zone b --weight 200 --label disk=ssd
+"""
+
+_SET = """
+# Give node 4 half the share of data and leaders
+$ holdfast node set 4 --weight 50
+
+# Node 4 has moved to another zone and rack
+$ holdfast node set 4 --zone c --label rack=12
+"""
+
+_CORDON = """
+# Before a restart of node 3: place no replicas on it, and do not replace those it has
+$ holdfast node cordon 3 --for 10m
+
+# Show what that would change
+$ holdfast node cordon 3 --for 2h --dry-run
+"""
+
+_UNCORDON = """
+# End the cordon early; also cancels a drain
+$ holdfast node uncordon 3
+"""
+
+_REMOVE = """
+# Remove node 3, which has no replicas any more
+$ holdfast node remove 3
+
+# Check whether it can be removed
+$ holdfast node remove 3 --dry-run
+"""
+
+# A cordon is for maintenance. To take a node out of service for longer, drain it.
+CORDON_MS = 10 * 60_000
+
+LABELS = click.option(
+    "--label", "labels", type=LABEL, multiple=True, help="Label, such as disk=ssd. May be repeated."
+)
+
+
+def register(group: click.Group) -> None:
+    """Registers the commands."""
+    verb(group, "add", _ADD)(add)
+    verb(group, "set", _SET)(set_node)
+    verb(group, "cordon", _CORDON)(cordon)
+    verb(group, "uncordon", _UNCORDON)(uncordon)
+    verb(group, "remove", _REMOVE)(remove)
+
+
+def change_node(
+    options: Options, change: Callable[[PlacementClient], Coroutine[Any, Any, NodeChange]], *, dry_run: bool,
+    next_step: str = "`holdfast node list` shows the nodes",
+) -> NodeChange:  # fmt: skip
+    """Sends a request that changes a node."""
+    return ask_placement(options, change, writes=not dry_run, next_step=next_step)
+
+
+def print_change(options: Options, changed: NodeChange, text: str, *, dry_run: bool = False) -> None:
+    """Prints the node as JSON, or the server's sentence about the change; without one, `text`."""
+    if options.is_json:
+        print_json({**node_fields(changed.node), "explanation": changed.explanation, "dry_run": dry_run})
+        return
+    note(changed.explanation or text)
+    if dry_run:
+        note("dry run: nothing was changed")
+
+
+@click.argument("address", metavar="HOST:PORT")
+@click.option("--zone", default="", help="Failure domain. Default: the zone in the node's own configuration.")
+@LABELS
+@click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def add(
+    options: Options,
+    address: str,
+    zone: str,
+    labels: tuple[tuple[str, str], ...],
+    weight: int | None,
+    dry_run: bool,
+) -> None:
+    """Registers a node before it joins.
+
+    If the node needs a zone, labels or a weight that its own configuration does not set, register it first.
+    Then start it with `holdfast serve --join`. HOST:PORT is the address from which it will join.
+    """
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal():
+        raise click.BadParameter(f"{address!r} is not HOST:PORT", param_hint="HOST:PORT")
+    if weight == 0:
+        raise click.UsageError("--weight 0: add the node first, then use `holdfast node set ID --weight 0`")
+    changed = change_node(
+        options,
+        lambda placement: nodes.add(
+            placement, address, zone=zone, labels=labels, weight=weight or 0, dry_run=dry_run
+        ),
+        dry_run=dry_run,
+    )
+    text = f"{address} is registered; start it there: holdfast serve --join {options.endpoints.split(',')[0]}"
+    print_change(options, changed, text, dry_run=dry_run)
+
+
+@click.argument("node", type=ID)
+@click.option(
+    "--weight", type=click.IntRange(0, 10_000),
+    help="Share of data and leaders, relative to the other nodes. 0: none.",
+)  # fmt: skip
+@click.option("--zone", help="Failure domain.")
+@LABELS
+@click.option("--drop-label", "drop_labels", multiple=True, metavar="NAME", help="Remove a label.")
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def set_node(
+    options: Options, node: int, weight: int | None, zone: str | None, labels: tuple[tuple[str, str], ...],
+    drop_labels: tuple[str, ...], dry_run: bool,
+) -> None:  # fmt: skip
+    """Changes a node's weight, zone or labels.
+
+    The planner then moves replicas and leaders as needed.
+    """
+    if weight is None and zone is None and not labels and not drop_labels:
+        raise click.UsageError("nothing to change: give --weight, --zone, --label or --drop-label")
+    changed = change_node(
+        options,
+        lambda placement: nodes.update(
+            placement, node, weight=weight, zone=zone, labels=labels, drop_labels=drop_labels, dry_run=dry_run
+        ),
+        dry_run=dry_run,
+    )
+    print_change(options, changed, f"node {node} is changed", dry_run=dry_run)
+
+
+@click.argument("node", type=ID)
+@click.option(
+    "--for", "for_ms", type=MILLISECONDS, default=CORDON_MS, metavar="DURATION",
+    help="How long, such as 30s, 10m, 2h. Default: 10m.",
+)  # fmt: skip
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
+    """Keeps the planner away from a node for a while.
+
+    The node gets no new replicas, and if it goes down, its replicas are not replaced. It keeps and serves the
+    replicas it has.
+    """
+    if not for_ms:
+        raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
+    changed = change_node(
+        options,
+        lambda placement: nodes.update(placement, node, cordon_ms=for_ms, dry_run=dry_run),
+        dry_run=dry_run,
+    )
+    until = time.strftime("%H:%M:%S", time.localtime(time.time() + for_ms / 1000))
+    text = f"node {node} is cordoned for {age_text(for_ms / 1000)}, until {until}"
+    print_change(options, changed, text, dry_run=dry_run)
+
+
+@click.argument("node", type=ID)
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def uncordon(options: Options, node: int, dry_run: bool) -> None:
+    """Ends a cordon or a drain: the node gets replicas again."""
+    changed = change_node(
+        options,
+        lambda placement: nodes.update(placement, node, cordon_ms=0, draining=False, dry_run=dry_run),
+        dry_run=dry_run,
+    )
+    print_change(options, changed, f"node {node} gets replicas again", dry_run=dry_run)
+
+
+@click.argument("node", type=ID)
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def remove(options: Options, node: int, dry_run: bool) -> None:
+    """Removes a node from the cluster for good.
+
+    Refused while the node has replicas: drain it first. Its id is never used again. Stop its process
+    afterwards.
+    """
+    changed = change_node(
+        options, lambda placement: nodes.remove(placement, node, dry_run=dry_run), dry_run=dry_run,
+        next_step=f"`holdfast node show {node}` lists its replicas, `holdfast node drain {node} --wait` moves"
+        " them to other nodes",
+    )  # fmt: skip
+    print_change(options, changed, f"node {node} is removed; stop its process", dry_run=dry_run)

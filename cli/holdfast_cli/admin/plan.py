@@ -1,0 +1,212 @@
+"""`holdfast plan ...`: the planner, which splits, merges, balances and repairs shards automatically."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.admin.plan_output import plan_fields
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, noun, verb
+from holdfast_cli.output import print_json, print_table, size_text
+from holdfast_cli.parameters import BYTES, MILLISECONDS, POLICIES
+from holdfast_cli.placement import planning
+from holdfast_cli.placement.calls import ask_placement
+
+if TYPE_CHECKING:
+    from holdfast_cli.placement.planning import PlanningFacts, ProposalFacts
+
+EXAMPLES = """
+# Show what the planner would do now, and why
+$ holdfast plan explain
+
+# Stop all automatic changes
+$ holdfast plan pause --all
+"""
+
+_PAUSE = """
+# Stop automatic merges
+$ holdfast plan pause merge
+
+# Stop all automatic changes; commands such as `shard split` still work
+$ holdfast plan pause --all
+"""
+
+_RESUME = """
+# Resume balancing
+$ holdfast plan resume balance
+
+# Resume all policies
+$ holdfast plan resume --all
+"""
+
+_LIMITS = """
+# Show the limits and the paused policies
+$ holdfast plan limits
+
+# Split above 512 MiB, run at most two plans at a time, copy at most 32 MiB/s to a node
+$ holdfast plan limits --split-bytes 512MiB --plans-max 2 --copy-bytes-per-s 32MiB
+
+# Replace the replicas of a node that has been down for five minutes
+$ holdfast plan limits --replace-after 5m
+"""
+
+_EXPLAIN = """
+# Show what the planner would do now, and why the other policies do nothing
+$ holdfast plan explain
+"""
+
+_SIZES = {"split_bytes", "merge_bytes", "copy_bytes_per_s"}
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "plan", "Controls the planner, which changes shards automatically.", EXAMPLES)
+    verb(group, "pause", _PAUSE)(pause)
+    verb(group, "resume", _RESUME)(resume)
+    verb(group, "limits", _LIMITS)(limits)
+    verb(group, "explain", _EXPLAIN)(explain)
+
+
+def policies_arguments(function: Any) -> Any:
+    """POLICY... or --all."""
+    function = click.option("--all", "every", is_flag=True, help="All policies.")(function)
+    return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
+
+
+def _chosen(policies: tuple[str, ...], every: bool) -> tuple[str, ...]:
+    if every == bool(policies):
+        raise click.UsageError(f"give one or more policies ({', '.join(POLICIES)}) or --all")
+    return POLICIES if every else tuple(dict.fromkeys(policies))
+
+
+def _set(options: Options, *, dry_run: bool, **changes: Any) -> None:
+    """Changes the planner's settings and prints the new ones."""
+    settings = ask_placement(
+        options,
+        lambda placement: planning.set_planning(placement, **changes, dry_run=dry_run),
+        writes=not dry_run,
+    )
+    _print(options, settings, dry_run=dry_run)
+
+
+def _print(options: Options, settings: PlanningFacts, *, dry_run: bool = False) -> None:
+    if options.is_json:
+        print_json({**settings._asdict(), "paused": list(settings.paused), "dry_run": dry_run})
+        return
+    rows: list[tuple[str, object]] = [("paused", list(settings.paused) or "none")]
+    for name, number in settings._asdict().items():
+        if name == "replace_after_ms":
+            rows.append(("replace-after", f"{number / 1000:g} s"))
+        elif name != "paused":
+            rows.append((name.replace("_", "-"), size_text(number) if name in _SIZES else number))
+    print_table(("LIMIT", "VALUE"), rows)
+    if dry_run:
+        note("dry run: nothing was changed")
+
+
+@policies_arguments
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
+    """Pauses policies of the planner.
+
+    POLICY is split-by-size, split-by-load, merge, balance, replace or drain. Running plans continue, and
+    plans that you start yourself are carried out.
+    """
+    _set(options, pause=_chosen(policies, every), dry_run=dry_run)
+
+
+@policies_arguments
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def resume(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
+    """Resumes paused policies of the planner.
+
+    POLICY is split-by-size, split-by-load, merge, balance, replace or drain.
+    """
+    _set(options, resume=_chosen(policies, every), dry_run=dry_run)
+
+
+PERCENT = click.IntRange(1, 100)
+
+
+@click.option("--split-bytes", type=BYTES, help="Split shards that are larger than this.")
+@click.option("--merge-bytes", type=BYTES, help="Merge neighbours that are smaller than this together.")
+@click.option("--plans-max", type=click.IntRange(min=1), help="Maximum number of running plans.")
+@click.option("--copy-bytes-per-s", type=BYTES, help="Maximum rate of copies to one node, per second.")
+@click.option(
+    "--replace-after", "replace_after_ms", type=MILLISECONDS,
+    help="Replace the replicas of a node that has been down for this long.",
+)  # fmt: skip
+@click.option(
+    "--busy-percent", type=PERCENT, help="Split by load when a node's event loop is busier than this ..."
+)
+@click.option("--idle-percent", type=PERCENT, help="... while another node's is less busy than this.")
+@click.option(
+    "--skew-percent", type=PERCENT, help="Allowed difference of a node from its share of data and leaders."
+)
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
+    """Shows or sets the limits of the planner.
+
+    Without an option it shows the limits and the paused policies.
+    """
+    wanted = {name: number for name, number in values.items() if number is not None}
+    if not wanted:
+        _print(options, ask_placement(options, planning.planning))
+        return
+    if 0 in wanted.values():
+        raise click.UsageError(
+            "--replace-after must be more than 0; `holdfast plan pause replace` turns replacing off"
+        )
+    _set(options, limits=wanted, dry_run=dry_run)
+
+
+def proposal_fields(proposal: ProposalFacts) -> dict[str, Any]:
+    """The JSON fields of a proposal: either a plan or a leadership transfer."""
+    transfer = {"shard": proposal.transfer_group, "to": proposal.transfer_to}
+    return {
+        "policy": proposal.policy,
+        "plan": plan_fields(proposal.plan) if proposal.plan else None,
+        "transfer": transfer if proposal.transfer_group else None,
+        "why": proposal.why,
+    }
+
+
+def _action_text(proposal: ProposalFacts) -> str:
+    if proposal.transfer_group:
+        return f"transfer leadership of shard {proposal.transfer_group} to node {proposal.transfer_to}"
+    if proposal.plan is None:
+        return "nothing"
+    plan = proposal.plan
+    text = f"{plan.kind} {', '.join(str(shard.group) for shard in plan.sources)}"
+    if plan.kind != "move" or not plan.targets:
+        return text
+    return f"{text} to nodes {','.join(str(replica.node) for replica in plan.targets[0].replicas)}"
+
+
+@cluster_options
+@click.pass_obj
+def explain(options: Options) -> None:
+    """Shows what the planner would do now, and why.
+
+    Actions are in the planner's order. For each policy that does nothing it shows the reason. Nothing is
+    changed.
+    """
+    found = ask_placement(options, planning.explain)
+    if options.is_json:
+        print_json({"proposals": [proposal_fields(p) for p in found.proposals], "idle": list(found.idle)})
+        return
+    if found.proposals:
+        print_table(
+            ("POLICY", "ACTION", "REASON"), [(p.policy, _action_text(p), p.why) for p in found.proposals]
+        )
+    else:
+        click.echo("nothing to do")
+    for reason in found.idle:
+        click.echo(f"idle: {reason}")

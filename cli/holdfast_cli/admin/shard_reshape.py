@@ -1,0 +1,227 @@
+"""`holdfast shard split|merge|move|transfer-leader`: the commands that change shards.
+
+The first three start a plan. The cluster carries it out whether or not the command waits for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.admin.plan_output import print_plan
+from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, verb
+from holdfast_cli.output import parse_bytes, print_json
+from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
+from holdfast_cli.placement import plans
+from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.overview import fetch_overview
+from holdfast_cli.placement.progress import follow_plan, print_follow_hint, require_phase, wait_option
+
+if TYPE_CHECKING:
+    from holdfast_cli.placement.client import PlacementClient
+    from holdfast_cli.placement.plans import PlanFacts
+
+_SPLIT = """
+# Split shard 2: keys from device/5 on go to a new shard
+$ holdfast shard split 2 --at device/5
+
+# Split it into two parts with half the data, or half the load, each
+$ holdfast shard split 2 --middle
+$ holdfast shard split 2 --by-load
+
+# In a hashed namespace: hashes from 80... on go to a new shard
+$ holdfast shard split 4 --at-hash 80
+
+# Show the shards that a split would make
+$ holdfast shard split 2 --middle --dry-run
+"""
+
+_MERGE = """
+# Merge shard 2 and its neighbour 3
+$ holdfast shard merge 2 3
+"""
+
+_MOVE = """
+# Move shard 2 to nodes 1, 2 and 4, and make node 1 the leader
+$ holdfast shard move 2 --to 1,2,4
+
+# Move only its replica on node 3 to node 4
+$ holdfast shard move 2 --from 3 --to 4
+
+# Move the placement group; `holdfast cluster status` prints its id
+$ holdfast shard move 1 --to 2,3,4
+
+# Start a move without waiting for it
+$ holdfast shard move 2 --from 3 --to 4 --no-wait -o json | jq .id
+"""
+
+_TRANSFER = """
+# Make the most caught-up follower of shard 2 the leader
+$ holdfast shard transfer-leader 2
+
+# Make node 3 the leader
+$ holdfast shard transfer-leader 2 --to 3
+"""
+
+
+def register(group: click.Group) -> None:
+    """Registers the commands."""
+    verb(group, "split", _SPLIT)(split)
+    verb(group, "merge", _MERGE)(merge)
+    verb(group, "move", _MOVE)(move)
+    verb(group, "transfer-leader", _TRANSFER)(transfer_leader)
+
+
+def run_plan(
+    options: Options, start: Callable[[PlacementClient], Coroutine[Any, Any, PlanFacts]], *,
+    dry_run: bool, wait: bool, next_step: str,
+) -> None:  # fmt: skip
+    """Starts a plan, waits for its end if `wait`, and prints it."""
+    plan = ask_placement(options, start, writes=not dry_run, next_step=next_step)
+    if dry_run:
+        print_plan(options, plan, dry_run=True)
+        return
+    if wait and not plan.has_ended:
+        plan = follow_plan(options, plan.id)
+    print_plan(options, plan)
+    print_follow_hint(plan)
+    require_phase(plan, "done")
+
+
+@click.argument("shard", type=ID)
+@click.option("--at", metavar="KEY", help="Start the new shard at this key.")
+@click.option(
+    "--at-hash", type=HASH_BOUND, help="In a hashed namespace: start the new shard at this hash, in hex."
+)
+@click.option("--middle", is_flag=True, help="Split into two parts of about the same size.")
+@click.option("--by-load", is_flag=True, help="Split into two parts of about the same load.")
+@wait_option()
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def split(
+    options: Options, shard: int, at: str | None, at_hash: bytes | None, middle: bool, by_load: bool,
+    wait: bool, dry_run: bool,
+) -> None:  # fmt: skip
+    """Splits a shard into two.
+
+    Both parts stay on the same nodes, so no data is copied. Writes to the shard pause for a moment. Keys of
+    one unit of the namespace are never separated.
+    """
+    if (at is not None) + (at_hash is not None) + middle + by_load != 1:
+        raise click.UsageError("give one of --at KEY, --at-hash HEX, --middle, --by-load")
+    key = parse_bytes(at) if at is not None else None
+    if key == b"":
+        raise click.UsageError("--at: cannot split at the empty key, the first of all keys")
+    run_plan(
+        options, lambda placement: plans.split(placement, shard, key, at_hash, by_load, dry_run),
+        dry_run=dry_run, wait=wait,
+        next_step=f"`holdfast shard show {shard}` shows its key range, `holdfast op list` the running plans",
+    )  # fmt: skip
+
+
+@click.argument("shard", type=ID)
+@click.argument("other", type=ID)
+@wait_option()
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -> None:
+    """Merges two neighbouring shards.
+
+    SHARD and OTHER may be in any order, but must be on the same nodes.
+    """
+    if shard == other:
+        raise click.UsageError("SHARD and OTHER are the same shard; give two neighbours")
+    run_plan(
+        options, lambda placement: plans.merge(placement, shard, other, dry_run),
+        dry_run=dry_run, wait=wait,
+        next_step="`holdfast shard list` shows neighbours and their nodes. If the nodes differ, use"
+        f" `holdfast shard move {other} --to ...` first",
+    )  # fmt: skip
+
+
+@click.argument("shard", type=ID)
+@click.option(
+    "--to", "to_nodes", type=NODE_IDS, required=True,
+    help="The new nodes. The first one becomes the leader. With --from: one node.",
+)  # fmt: skip
+@click.option("--from", "from_node", type=ID, help="Move only the replica on this node.")
+@wait_option()
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def move(
+    options: Options, shard: int, to_nodes: tuple[int, ...], from_node: int | None, wait: bool, dry_run: bool
+) -> None:
+    """Moves a shard to other nodes.
+
+    The shard serves reads and writes while its data is copied.
+
+    SHARD may also be the id of the placement group, which changes with every move.
+    """
+    if from_node is not None and len(to_nodes) != 1:
+        raise click.UsageError("--from needs one node in --to, such as --from 3 --to 4")
+    if from_node is not None and from_node == to_nodes[0]:
+        raise click.UsageError("--from and --to are the same node")
+    nodes = () if from_node is not None else to_nodes
+    to_node = to_nodes[0] if from_node is not None else 0
+    run_plan(
+        options,
+        lambda placement: plans.move(placement, shard, nodes, from_node or 0, to_node, dry_run),
+        dry_run=dry_run, wait=wait,
+        next_step=f"`holdfast node list` shows the nodes, `holdfast shard show {shard}` the current replicas",
+    )  # fmt: skip
+
+
+@click.argument("shard", type=ID)
+@click.option("--to", "to_node", type=ID, help="The new leader. Default: the most caught-up follower.")
+@dry_run_option
+@cluster_options
+@click.pass_obj
+def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: bool) -> None:
+    """Transfers the leadership of a shard to another replica.
+
+    Returns when the new leader leads.
+    """
+    if dry_run:
+        _print_transfer(options, shard, to_node)
+        return
+    leader = ask_placement(
+        options, lambda placement: placement.transfer_leader(shard, to_node or 0),
+        writes=True, next_step=f"`holdfast shard show {shard}` shows its replicas",
+    )  # fmt: skip
+    if options.is_json:
+        print_json({"shard": shard, "leader": leader})
+    else:
+        note(f"node {leader} leads shard {shard}")
+
+
+def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
+    """What a transfer would do, by the current state of the replicas."""
+    overview = ask_placement(options, fetch_overview)
+    found = next((entry for entry in overview.groups if entry.group == shard), None)
+    if found is None:
+        ids = ", ".join(str(entry.group) for entry in overview.groups)
+        raise CommandError(f"no shard {shard}; the shards are {ids}")
+    own = overview.replicas_of(found)
+    leader = next((entry.node for entry in own if entry.role == "leader"), None)
+    followers = [entry for entry in own if entry.role == "follower"]
+    best = max(followers, key=lambda e: (e.applied_index, -e.node), default=None)
+    chosen = to_node or (best.node if best else None)
+    if chosen is None:
+        raise CommandError(f"no follower of shard {shard} answers")
+    if chosen not in {replica.node for replica in found.replicas}:
+        nodes = ", ".join(str(replica.node) for replica in found.replicas)
+        raise CommandError(
+            f"node {chosen} has no replica of shard {shard}; the replicas are on nodes {nodes}"
+        )
+    if options.is_json:
+        print_json({"shard": shard, "leader": leader, "to": chosen, "dry_run": True})
+    else:
+        note(
+            f"would transfer the leadership of shard {shard} from node {leader or 'unknown'} to node"
+            f" {chosen}; nothing was changed"
+        )

@@ -1,0 +1,164 @@
+"""The root command `holdfast`, and the table of its commands.
+
+A command's module loads when the command is used. The table therefore repeats the first sentence of each
+command's help; a test compares them.
+
+The commands are verbs on nouns, as in kubectl and etcdctl.
+"""
+
+from __future__ import annotations
+
+import sys
+import textwrap
+from collections.abc import Sequence
+from types import ModuleType
+from typing import Any
+
+import click
+import holdfast
+from click.shell_completion import CompletionItem
+from holdfast._shared.distribution import conflict
+
+from holdfast_cli import completion, context, failures
+from holdfast_cli.access import auth, history, role, token, user
+from holdfast_cli.admin import cluster, namespace, node, op, plan, shard
+from holdfast_cli.backup import command as backup
+from holdfast_cli.bench import command as bench
+from holdfast_cli.certs import command as certs
+from holdfast_cli.commands import EXIT_ERROR, WORDS, InterruptedCommandError, Noun, cluster_options, note
+from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
+from holdfast_cli.devices import command as device
+from holdfast_cli.devices import simulate
+from holdfast_cli.server import dev, serve, wal
+from holdfast_cli.shell import command as shell
+from holdfast_cli.warm import command as warm
+
+EXAMPLES = """
+# Start a cluster of three nodes on this machine, with its data in ./.holdfast
+$ holdfast dev
+
+# Write a key and read it back
+$ holdfast put device/17/brightness 80
+$ holdfast get device/17/brightness
+
+# List the shards and their leaders
+$ holdfast shard list
+"""
+
+# Command -> the module that registers it, and its line in `holdfast --help`.
+COMMANDS: dict[str, tuple[ModuleType, str]] = {
+    "auth": (auth, "Turns rights on, and shows who you are."),
+    "backup": (backup, "Creates, checks and restores backups."),
+    "bench": (bench, "Measures the throughput and latency of the cluster."),
+    "cas": (keys, "Writes a key if its revision matches (compare-and-set)."),
+    "certs": (certs, "Makes a private CA and certificates for TLS."),
+    "cluster": (cluster, "Shows and checks the whole cluster."),
+    "completion": (completion, "Prints the completion script for a shell."),
+    "context": (context, "Manages contexts: names for clusters."),
+    "del": (delete, "Deletes a key or a range of keys."),
+    "dev": (dev, "Runs a cluster on this machine until Ctrl-C."),
+    "device": (device, "Shows and changes the documents of devices."),
+    "get": (get, "Reads a key."),
+    "history": (history, "Shows who changed a key, when, and from what to what."),
+    "incr": (keys, "Adds to a number and prints the result."),
+    "load": (load, "Writes the keys in a JSON Lines or CSV file."),
+    "namespace": (namespace, "Manages namespaces and their policies."),
+    "node": (node, "Lists and changes the nodes of the cluster."),
+    "op": (op, "Lists, follows and cancels plans (splits, merges, moves)."),
+    "plan": (plan, "Controls the planner, which changes shards automatically."),
+    "put": (keys, "Writes a key."),
+    "role": (role, "Manages roles and their rights."),
+    "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
+    "scan": (scan, "Lists keys in order, with their values."),
+    "serve": (serve, "Runs a node, or several, until SIGTERM or Ctrl-C."),
+    "shard": (shard, "Lists and changes shards: key ranges and their replicas."),
+    "shell": (shell, "Runs commands at a prompt, over one connection."),
+    "simulate-devices": (simulate, "Runs devices that sync, watch, report, fail and return."),
+    "token": (token, "Manages API tokens."),
+    "touch": (keys, "Changes the time to live of a key."),
+    "txn": (txn, "Runs a transaction described in a JSON file."),
+    "user": (user, "Manages users and their roles."),
+    "wal": (wal, "Reads the write-ahead log (WAL) of a node."),
+    "warm": (warm, "Adds missing keys from a database, a file or a cluster."),
+    "watch": (watch, "Prints changes to keys as they happen."),
+}
+
+
+class Root(Noun):
+    """Loads a command's module when the command is asked for, as the docs of click describe it."""
+
+    def main(
+        self, args: Sequence[str] | None = None, prog_name: str | None = None,
+        complete_var: str | None = None, standalone_mode: bool = True, **extra: Any,
+    ) -> Any:  # fmt: skip
+        """Runs a command line. Failures are printed, and end the process with the documented exit code."""
+        words = sys.argv[1:] if args is None else list(args)
+        if not standalone_mode:
+            return super().main(words, prog_name, complete_var, standalone_mode=False, **extra)
+        try:
+            code = super().main(words, prog_name, complete_var, standalone_mode=False, **extra)
+            if sys.stdout is not None:  # it is None if the caller has closed it
+                sys.stdout.flush()  # fails if the disk is full
+        except click.Abort:
+            problem: click.ClickException = InterruptedCommandError("aborted")
+        except click.ClickException as raised:
+            problem = raised
+        except BrokenPipeError:
+            sys.exit(EXIT_ERROR)
+        except OSError as raised:
+            problem = failures.unexpected(raised)
+        else:
+            sys.exit(code)
+        failures.report(problem, as_json=failures.asks_for_json(words))
+        sys.exit(problem.exit_code)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Called by click. Keeps the words, which suggestions repeat."""
+        ctx.meta[WORDS] = tuple(args)
+        return super().parse_args(ctx, args)
+
+    def list_commands(self, _ctx: click.Context) -> list[str]:
+        """All names, in the order of the help page."""
+        return sorted(COMMANDS)
+
+    def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
+        """The command, or None."""
+        if name in COMMANDS and name not in self.commands:
+            COMMANDS[name][0].register(self)
+        return self.commands.get(name)
+
+    def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Writes the list of commands. Loads none of them."""
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, text) for name, (_, text) in sorted(COMMANDS.items())])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Completes the name of a command or an option. Loads no command."""
+        names = (name for name in self.list_commands(ctx) if name.startswith(incomplete))
+        options = click.Command.shell_complete(self, ctx, incomplete)
+        return [*(CompletionItem(name, help=COMMANDS[name][1]) for name in names), *options]
+
+
+def _print_version(ctx: click.Context, _option: click.Parameter, asked: bool) -> None:
+    if asked and not ctx.resilient_parsing:
+        click.echo(f"holdfast, version {holdfast.__version__}")
+        if warning := conflict():
+            note(f"warning: {warning}")
+        ctx.exit()
+
+
+@click.group("holdfast", cls=Root)
+@click.option(
+    "--version", is_flag=True, expose_value=False, is_eager=True, callback=_print_version,
+    help="Show the version and exit.",
+)  # fmt: skip
+@cluster_options
+def root() -> None:
+    """Reads, writes and operates a Holdfast cluster.
+
+    Results go to stdout, everything else to stderr. Keys and values are text; write base64:... for other
+    bytes.
+    """
+
+
+root.examples = textwrap.dedent(EXAMPLES).strip()

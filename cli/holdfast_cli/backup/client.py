@@ -1,0 +1,70 @@
+"""The client of the service Backup. It repeats steps while elections and reshapes make them fail."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+import grpc
+from holdfast._shared.network.channels import describe, refusal_of
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.backup_pb2_grpc import BackupStub
+from holdfast.v1.placement_pb2_grpc import PlacementStub
+
+from holdfast_cli.commands import CommandError
+from holdfast_cli.placement.client import PlacementClient
+from holdfast_cli.placement.connection import TEMPORARY
+
+PATIENCE_TIMEOUTS = 6
+"""A step is repeated for so many times --timeout."""
+PAUSE_S = 0.1
+T = TypeVar("T")
+
+
+class BackupClient(PlacementClient):
+    """Use as an async context manager."""
+
+    services = (PlacementStub, BackupStub)
+
+    async def catalog(self) -> pb.GetCatalogResponse:
+        answer: pb.GetCatalogResponse = await self.query("GetCatalog", pb.GetCatalogRequest())
+        return answer
+
+    async def patiently(self, step: Callable[[int], Awaitable[T]]) -> T:
+        """Repeats a step, which gets the number of its attempt, while its failure may pass."""
+        attempt, until = 0, None
+        while True:
+            try:
+                return await step(attempt)
+            except grpc.aio.AioRpcError as failure:
+                problem = refusal_of(failure) or error(
+                    Reason.STOPPED, f"a node does not answer: {describe(failure)}"
+                )
+            except TimeoutError as late:
+                problem = (
+                    late
+                    if isinstance(late, HoldfastError)
+                    else error(Reason.DEADLINE, "a node has stopped answering")
+                )
+            except HoldfastError as refusal:
+                problem = refusal
+            until = until or time.monotonic() + PATIENCE_TIMEOUTS * self.timeout_s
+            if problem.reason not in TEMPORARY | {Reason.WRONG_SHARD} or time.monotonic() > until:
+                raise problem
+            await asyncio.sleep(PAUSE_S * min(attempt, 5))
+            attempt += 1
+
+    async def repeatable(self, method: str, request: Any) -> Any:
+        """Sends a change that does no harm if it takes effect twice."""
+        return await self.patiently(lambda _: as_temporary(self.change(method, request, 3 * self.timeout_s)))
+
+
+async def as_temporary(request: Awaitable[T]) -> T:
+    """For `patiently`: endpoints that have answered before may do so again."""
+    try:
+        return await request
+    except CommandError as problem:
+        raise error(Reason.STOPPED, problem.message) from None

@@ -1,0 +1,126 @@
+"""Creates a backup: takes images of shards until they cover every namespace without a gap.
+
+Invariant: it returns a complete backup that was read back, or raises and leaves no manifest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Sequence
+
+import holdfast
+from holdfast._shared.network.direct import EOF
+from holdfast._shared.protocol import wire
+from holdfast.errors import Reason, error
+from holdfast.shardmap import Shard
+from holdfast.v1 import backup_pb2 as pb
+
+from holdfast_cli.backup.client import BackupClient, as_temporary
+from holdfast_cli.backup.manifest import Image, Manifest, pieces
+from holdfast_cli.backup.store import Folder
+from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.placement.progress_display import ProgressDisplay
+
+
+async def create(options: Options, place: Folder, only: Sequence[str], load_percent: int) -> Folder:
+    """Returns the folder of the new backup. only: these namespaces; empty: all."""
+    async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
+        first, created_ms = await client.patiently(lambda _: client.catalog()), time.time_ns() // 1_000_000
+        folder = place.new_backup(first.catalog.cluster_id, created_ms)
+        try:
+            with ProgressDisplay("backup", is_quiet=True) as display:
+                catalog, images = await _Imaging(client, folder, first, only, load_percent, display).run()
+            manifest = Manifest(created_ms, holdfast.__version__, bool(only), catalog, images)
+            verify(folder, manifest)
+            folder.finish(manifest)
+        except BaseException:
+            with contextlib.suppress(CommandError):
+                folder.delete()
+            raise
+    return folder
+
+
+def verify(folder: Folder, manifest: Manifest) -> None:
+    """Reads all files. Raises DamagedBackupError."""
+    for image in manifest.images:
+        for _ in folder.read(image):
+            pass
+
+
+class _Imaging:
+    def __init__(
+        self, client: BackupClient, folder: Folder, first: pb.GetCatalogResponse, only: Sequence[str],
+        load_percent: int, display: ProgressDisplay,
+    ) -> None:  # fmt: skip
+        self._client = client
+        self._folder = folder
+        self._only = only
+        self._load_percent = load_percent
+        self._display = display
+        self._images: list[Image] = []
+        self._missing: list[Shard] = []
+        self._known = first
+
+    async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
+        while await self._client.patiently(self._step):
+            pass
+        catalog = self._known.catalog
+        used = {image for space in catalog.namespaces for _, image in pieces(self._images, space.name)}
+        return catalog, tuple(image for image in self._images if image in used)
+
+    async def _step(self, attempt: int) -> bool:
+        """Takes one image. False: by a fresh catalog, none is missing."""
+        if attempt or not self._missing:
+            self._adopt(await as_temporary(self._client.catalog()))
+        if not self._missing:
+            return False
+        shard = self._missing.pop()
+        replicas = sorted(shard.replicas, key=lambda replica: replica.node == shard.leader)  # followers first
+        self._images.append(await self._image(shard, replicas[attempt % len(replicas)].address))
+        return True
+
+    def _adopt(self, known: pb.GetCatalogResponse) -> None:
+        staged = known.restore.staged  # they have no keys of their own yet, and are left out
+        if known.restore.whole_cluster or set(self._only).intersection(staged):
+            message = "a restore of these keys is awaited or unfinished: see `holdfast backup restore`"
+            raise error(Reason.CONDITION_FAILED, message)
+        if (known.catalog.incarnation or 1) != (self._known.catalog.incarnation or 1):
+            raise error(Reason.CONDITION_FAILED, "the cluster was created again during the backup")
+        shards, spaces = wire.shard_map(known.map), known.catalog.namespaces
+        for name in set(self._only).difference(shards.namespaces()):
+            raise error(Reason.UNKNOWN_NAMESPACE, f"the cluster has no namespace {name!r}")
+        for space in [s for s in spaces if s.name in staged or (self._only and s.name not in self._only)]:
+            spaces.remove(space)
+        new = set(known.first_groups).difference(self._known.first_groups)
+        created_again = {shard.namespace for shard in shards.shards if shard.group in new}
+        self._images = [image for image in self._images if image.namespace not in created_again]
+        gaps = [
+            (s.name, keys) for s in spaces for keys, image in pieces(self._images, s.name) if image is None
+        ]
+        self._missing = list(
+            {shard.group: shard for gap in gaps for shard in shards.overlapping(*gap)}.values()
+        )
+        self._known = known
+
+    async def _image(self, shard: Shard, address: str) -> Image:
+        request = pb.ReadShardRequest(group=shard.group, load_percent=self._load_percent)
+        call, timeout_s = self._client.stub(address).ReadShard(request), self._client.timeout_s
+        before, keys = sum(image.keys for image in self._images), 0
+        total = sum(space.keys for space in self._known.catalog.namespaces)
+        try:
+            head = await asyncio.wait_for(call.read(), timeout_s)
+            with contextlib.closing(self._folder.writer(shard.group)) as writer:
+                while (response := await asyncio.wait_for(call.read(), timeout_s)) is not EOF:
+                    writer.add(response.records)
+                    keys += len(response.records.places)
+                    self._display.show(before + keys, total, f"{before + keys} keys")
+        finally:
+            call.cancel()
+        if head is EOF or keys != head.keys:
+            raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
+        return Image(
+            shard.namespace, shard.range.start, shard.range.end, shard.group, head.index, head.revision,
+            head.stamp_ms, keys, writer.size, writer.digest.hexdigest(),
+        )  # fmt: skip

@@ -1,0 +1,265 @@
+"""Restores a backup: checks it, closes the namespaces, fills new shards, and opens them all in one step.
+
+Invariants:
+- The cluster is not changed before every file was read and every namespace was found empty.
+- Clients never see a part of the keys. After a failure the namespaces stay closed, until the restore is
+  repeated or aborted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from bisect import bisect_left
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Any
+
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1 import placement_pb2
+
+from holdfast_cli.backup.client import BackupClient, as_temporary
+from holdfast_cli.backup.create import verify
+from holdfast_cli.backup.manifest import Manifest, pieces
+from holdfast_cli.backup.store import Folder
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options
+from holdfast_cli.placement.progress_display import ProgressDisplay
+
+WRITES_IN_FLIGHT = 4
+UNFINISHED = (
+    "namespaces that were closed stay so: repeat the command, or run `holdfast backup restore --abort`"
+)
+
+
+async def restore(
+    options: Options,
+    folder: Folder,
+    names: Mapping[str, str],
+    *,
+    other_cluster: bool,
+    users: bool,
+    dry_run: bool,
+) -> dict[str, Any]:
+    """Returns JSON fields. names: of namespaces in the backup, with their new names; empty: all."""
+    manifest = folder.manifest()
+    for name in names.keys() - manifest.namespaces:
+        raise error(
+            Reason.UNKNOWN_NAMESPACE, f"the backup has no namespace {name!r}, only {manifest.namespaces}"
+        )
+    names = names or {name: name for name in manifest.namespaces}
+    manifest = manifest._replace(images=tuple(image for image in manifest.images if image.namespace in names))
+    async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
+        known = await client.patiently(lambda _: client.catalog())
+        is_whole = known.restore.whole_cluster
+        if not (users and is_whole):
+            manifest.catalog.ClearField("access")
+            manifest.catalog.access_enabled = False
+        await _check_cluster(client, manifest.catalog, known, other_cluster=other_cluster)
+        steps = _Steps(client, known)
+        await steps.check_empty(names.values())
+        verify(folder, manifest)
+        if not dry_run:
+            await steps.run(folder, manifest, names)
+    return {
+        "backup": folder.shown, "namespaces": sorted(names.values()), "keys": None if dry_run else steps.keys,
+        "whole_cluster": is_whole, "users": users and is_whole, "dry_run": dry_run,
+        "rights_enabled": manifest.catalog.access_enabled or known.catalog.access_enabled,
+    }  # fmt: skip
+
+
+async def abort(options: Options) -> list[str]:
+    """Ends an unfinished restore. Returns its namespaces, which are empty and open again."""
+    async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
+        known = await client.patiently(lambda _: client.catalog())
+        if not known.restore.id:
+            raise _refused("no restore is unfinished")
+        if not known.restore.staged:  # possible while a node is down
+            await client.repeatable("EndRestore", pb.EndRestoreRequest(id=known.restore.id, abort=True))
+            return list(known.restore.namespaces)
+        steps = _Steps(client, known)
+        staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
+        for namespace in (await client.catalog()).catalog.namespaces:
+            if namespace.name in staged:
+                await steps.stage(namespace, [])
+        await steps.end(abort=True, emptied=staged)
+    return list(known.restore.namespaces)
+
+
+async def _check_cluster(
+    client: BackupClient, saved: pb.Catalog, known: pb.GetCatalogResponse, *, other_cluster: bool
+) -> None:
+    if saved.cluster_id != known.catalog.cluster_id and not other_cluster:
+        raise _refused(
+            f"the backup is of cluster {saved.cluster_id!r}, this is {known.catalog.cluster_id!r}: if that"
+            " is intended, add --other-cluster"
+        )
+    if saved.feature_level > known.catalog.feature_level:
+        raise _refused(
+            f"the backup needs feature level {saved.feature_level}: see `holdfast cluster upgrade`"
+        )
+    if saved.access_enabled and any(node.tls not in ("", "require") for node in await client.nodes()):
+        raise _refused("the backup has rights on, which need TLS on all nodes: set it up, or add --no-users")
+
+
+class _Steps:
+    """One restore."""
+
+    def __init__(self, client: BackupClient, known: pb.GetCatalogResponse) -> None:
+        self.keys = 0
+        self._client = client
+        self._id = secrets.randbits(52) + 1
+        self._staged: Collection[str] = known.restore.staged
+        self._map = wire.shard_map(known.map)
+        self._epoch = 0
+
+    async def check_empty(self, names: Collection[str]) -> None:
+        """A first look, which disturbs no client. `run` looks again when nobody can write any more."""
+        replicas, _ = await self._client.replicas(
+            node for node in await self._client.nodes() if not node.expected
+        )
+        for replica in replicas:
+            name = replica.shard.namespace
+            is_current = replica.role == "leader" and self._map.group(replica.shard.group)
+            if replica.keys and is_current and name in names and name not in self._staged:
+                raise _not_empty(name)
+
+    async def run(self, folder: Folder, manifest: Manifest, names: Mapping[str, str]) -> None:
+        has_begun, advice = False, UNFINISHED
+        try:
+            begun = await self.begin(names.values(), access_enabled=manifest.catalog.access_enabled)
+            has_begun = True
+            await self._refresh_map()
+            for name in set(names.values()).intersection(self._map.namespaces()).difference(begun.staged):
+                if await self._count(name, revision=0):
+                    if not begun.staged:
+                        await self.end(abort=True)
+                        has_begun = False
+                    raise _not_empty(name)
+            with ProgressDisplay("restore", is_quiet=True) as display:
+                for namespace in manifest.catalog.namespaces:
+                    if namespace.name in names:
+                        await self._fill(folder, manifest, namespace, names[namespace.name], display)
+            advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
+            await self.end(catalog=manifest.catalog)
+        except (HoldfastError, CommandError) as problem:
+            is_refusal = isinstance(problem, HoldfastError) and problem.reason in _BEFORE_ANY_CHANGE
+            # An earlier attempt to begin may have taken effect.
+            if is_refusal and not has_begun and (await self._client.catalog()).restore.id != self._id:
+                raise
+            raise CommandError(f"{problem.message}; {advice}", EXIT_UNKNOWN) from None
+
+    async def begin(self, names: Collection[str], *, access_enabled: bool) -> pb.Restore:
+        request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)
+        begun: pb.Restore = (await self._client.repeatable("BeginRestore", request)).restore
+        return begun
+
+    async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes]) -> None:
+        request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts)
+        self._epoch = (await self._client.repeatable("StageNamespace", request)).epoch
+        await self._refresh_map()
+
+    async def end(self, **fields: Any) -> None:
+        await self._client.repeatable("EndRestore", pb.EndRestoreRequest(id=self._id, **fields))
+
+    async def _refresh_map(self) -> None:
+        known = await self._client.patiently(lambda _: as_temporary(self._client.catalog()))
+        self._map = wire.shard_map(known.map)
+
+    async def _fill(
+        self,
+        folder: Folder,
+        manifest: Manifest,
+        saved: placement_pb2.Namespace,
+        name: str,
+        display: ProgressDisplay,
+    ) -> None:
+        """Replaces a namespace by that of the backup. Its shards have the same ranges, so the keys fit."""
+        found = pieces(manifest.images, saved.name)
+        namespace = placement_pb2.Namespace()
+        namespace.CopyFrom(saved)
+        namespace.name = name
+        await self.stage(namespace, [keys.start for keys, _ in found[1:]])
+        revision = max(time.time_ns() // 1000, *(image.revision + 1 for image in manifest.images))
+        await self._count(name, revision)  # so that empty shards get the revision too
+        total = sum(image.keys for image in manifest.images)
+        writing: list[asyncio.Task[None]] = []
+        try:
+            for keys, image in found:
+                assert image is not None, "a manifest has no gap"
+                for records in folder.read(image):
+                    part = _within(records, keys)
+                    writing.append(asyncio.create_task(self._write(name, part, image.stamp_ms, revision)))
+                    self.keys += len(part.places)
+                    display.show(self.keys, total, f"{self.keys} keys")
+                    if len(writing) >= WRITES_IN_FLIGHT:
+                        await writing.pop(0)
+            await asyncio.gather(*writing)
+        finally:
+            for task in writing:
+                task.cancel()
+            await asyncio.gather(*writing, return_exceptions=True)
+
+    async def _count(self, name: str, revision: int) -> int:
+        """Sends an entry without keys through the log of each shard. Returns 0 if all are empty."""
+        place, keys = b"", 0
+        while True:
+            place, held = await self._client.patiently(
+                partial(self._send, name, place, pb.Records(), 0, revision)
+            )
+            keys += held
+            if not place:
+                return keys
+
+    async def _write(self, name: str, records: pb.Records, stamp_ms: int, revision: int) -> None:
+        while records.places:
+            end, _ = await self._client.patiently(
+                partial(self._send, name, records.places[0], records, stamp_ms, revision)
+            )
+            records = _within(records, KeyRange(end, b"")) if end else pb.Records()
+
+    async def _send(
+        self, name: str, place: bytes, records: pb.Records, stamp_ms: int, revision: int, attempt: int
+    ) -> tuple[bytes, int]:
+        """Gives the shard at a place its part of the records. Returns its end and its number of keys."""
+        if attempt:
+            await self._refresh_map()
+        shard = self._map.at(name, place)
+        if shard is None:
+            raise _refused(f"namespace {name} was deleted during the restore")
+        request = pb.WriteRecordsRequest(
+            id=self._id, group=shard.group, epoch=self._epoch, records=_within(records, shard.range),
+            stamp_ms=stamp_ms, revision=revision,
+        )  # fmt: skip
+        stub = self._client.stub(shard.address_of(shard.leader) or shard.replicas[0].address)
+        return shard.range.end, (await stub.WriteRecords(request, timeout=self._client.timeout_s)).keys
+
+
+_BEFORE_ANY_CHANGE = (
+    Reason.CONDITION_FAILED,
+    Reason.INVALID,
+    Reason.PERMISSION_DENIED,
+    Reason.UNAUTHENTICATED,
+)
+
+
+def _within(records: pb.Records, keys: KeyRange) -> pb.Records:
+    places = records.places
+    first, last = bisect_left(places, keys.start), bisect_left(places, keys.end) if keys.end else len(places)
+    if last - first == len(places):
+        return records
+    return pb.Records(places=places[first:last], records=records.records[first:last])
+
+
+def _not_empty(name: str) -> HoldfastError:
+    return _refused(
+        f"namespace {name} is not empty: restore beside it with -n NAME --as NEW, or delete it first with"
+        " `holdfast namespace delete`"
+    )
+
+
+def _refused(message: str) -> HoldfastError:
+    return error(Reason.CONDITION_FAILED, message)

@@ -1,0 +1,124 @@
+"""Distributes the operations of an open loop: each is due at a fixed time, and a free caller starts it then.
+
+A caller that becomes free takes an overdue operation, or waits. One timer, for the next due time, serves all
+waiting callers.
+
+Latency counts from the due time, except that a late timer is not the cluster's fault: for a caller that
+waited, latency counts from at most TIMER_S after the due time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, Protocol
+
+from holdfast_cli.bench.plan import Pace
+
+# Resolution of the event loop's timers.
+TIMER_S: Final = 0.001
+# An operation that was due shortly before the end may still start this long after it.
+GRACE_S: Final = 0.02
+
+
+class DueOperation(NamedTuple):
+    """An operation to start: its due time, and the time from which its latency counts."""
+
+    due: float
+    counts_from: float
+
+
+class Loop(Protocol):
+    """The methods of an event loop that `Schedule` uses."""
+
+    def create_future(self) -> asyncio.Future[DueOperation | None]:
+        """Creates the future of a waiting caller."""
+
+    def call_later(self, delay: float, callback: Callable[[], object], /) -> Any:
+        """Sets a timer."""
+
+
+class Schedule:
+    """Gives each operation of a pace to one caller."""
+
+    def __init__(
+        self, pace: Pace, end: float, last: int | None, loop: Loop, clock: Callable[[], float]
+    ) -> None:
+        """end: operations that are due later do not start. last: maximum number of operations, or None."""
+        self._pace = pace
+        self._end = end
+        self._last = last
+        self._loop = loop
+        self._clock = clock
+        self._started = 0
+        self._due = pace.due(0)
+        self._waiting: list[asyncio.Future[DueOperation | None]] = []
+        self._has_timer = False
+
+    def overdue(self) -> DueOperation | None:
+        """Takes an operation whose due time has passed. None: there is none."""
+        due, now = self._due, self._clock()
+        if due > now or due >= self._end or now >= self._end + GRACE_S:
+            return None
+        self._take()
+        return DueOperation(due, due)
+
+    def wait(self) -> asyncio.Future[DueOperation | None]:
+        """Takes the next operation when it is due. None: there are no more."""
+        operation = self._loop.create_future()
+        now = self._clock()
+        if self._due >= self._end or now >= self._end + GRACE_S:
+            operation.set_result(None)
+            return operation
+        self._waiting.append(operation)
+        if not self._has_timer:
+            self._set_timer(now)
+        return operation
+
+    def stop(self, end: float) -> None:
+        """Moves the end forward to `end`, if it was later."""
+        self._end = min(self._end, end)
+        self._release_callers()
+
+    def skip_before(self, before: float) -> None:
+        """Drops operations that were due earlier: a backlog of the warm-up must not delay the measurement."""
+        self._started = max(self._started, self._pace.due_before(before)) - 1
+        self._take()
+        self._release_callers()
+
+    def count_not_begun(self) -> int:
+        """The number of operations that were due before the end and for which no caller was free."""
+        if self._end == float("inf"):
+            return 0
+        due = self._pace.due_before(self._end)
+        return max((due if self._last is None else min(due, self._last)) - self._started, 0)
+
+    def _take(self) -> None:
+        self._started += 1
+        self._due = float("inf") if self._started == self._last else self._pace.due(self._started)
+
+    def _set_timer(self, now: float) -> None:
+        self._has_timer = True
+        self._loop.call_later(max(self._due - now, TIMER_S), self._wake)
+
+    def _wake(self) -> None:
+        self._has_timer = False
+        now = self._clock()
+        while self._waiting and self._due <= now and self._due < self._end:
+            operation = self._waiting.pop()
+            if not operation.done():
+                operation.set_result(DueOperation(self._due, min(now, self._due + TIMER_S)))
+                self._take()
+        self._release_callers()
+        if self._waiting:
+            self._set_timer(now)
+
+    def _release_callers(self) -> None:
+        if self._due >= self._end:
+            for operation in self._waiting:
+                if not operation.done():
+                    operation.set_result(None)
+            self._waiting.clear()
+
+    def __repr__(self) -> str:
+        return f"<Schedule, {self._started} started, {len(self._waiting)} callers waiting>"

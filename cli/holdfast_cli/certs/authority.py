@@ -1,0 +1,185 @@
+"""A certificate authority in a folder: ca.key signs, and ca.crt holds every CA that is trusted.
+
+Keys are ECDSA P-256, which every TLS library supports. Each file is replaced at once, and only its owner can
+read a key. Invariant: ca.crt always contains the certificate of ca.key, also after an interrupted rotation.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import re
+import secrets
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
+from holdfast._shared.network.credentials import FILE_BYTES_MAX
+
+from holdfast_cli.commands import CommandError
+from holdfast_cli.safe_files import replace_file
+
+BACKDATED = timedelta(hours=1)
+"""A certificate is valid so long before it was made, for machines whose clock is behind."""
+_DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
+_PEM = serialization.Encoding.PEM
+
+
+class Authority:
+    """See the module docstring. Methods raise CommandError and OSError."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.bundle = folder / "ca.crt"
+        self.key_file = folder / "ca.key"
+
+    def create(self, valid_for: timedelta) -> None:
+        """Makes a CA that signs from now on. Earlier ones stay trusted."""
+        earlier = read(self.bundle) if self.bundle.exists() else []
+        key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+        name = _name(f"Holdfast CA {now:%Y-%m-%d} {secrets.token_hex(3)}")
+        certificate = _builder(name, name, key, now - BACKDATED, now + valid_for, is_ca=True)
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _write_certificates(self.bundle, [certificate.sign(key, hashes.SHA256()), *earlier])
+        _write_key(self.key_file, key)
+
+    def retire_earlier(self) -> None:
+        """Trusts only the CA that signs. Refused while a certificate in the folder needs another one."""
+        ca, _ = self._signer()
+        others = (file for file in sorted(self.folder.glob("*.crt")) if file != self.bundle)
+        needing = [file.name for file in others if read(file)[0].issuer != ca.subject]
+        if needing:
+            raise CommandError(
+                f"an earlier CA has signed {', '.join(needing)}: run `holdfast certs renew` and install the"
+                " new files first, or delete those that nobody uses"
+            )
+        _write_certificates(self.bundle, [ca])
+
+    def issue(
+        self, stem: str, name: str, hosts: Sequence[str], valid_for: timedelta, now: datetime | None = None
+    ) -> Path:
+        """Writes STEM.crt and STEM.key: for a node if there are hosts, otherwise for a client."""
+        ca, ca_key = self._signer()
+        key, now = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
+        if ca.not_valid_after_utc <= now:
+            raise CommandError(f"the CA in {self.folder} has expired: run `holdfast certs ca --rotate`")
+        until = min(now + valid_for, ca.not_valid_after_utc)
+        usages = [Usage.SERVER_AUTH, Usage.CLIENT_AUTH] if hosts else [Usage.CLIENT_AUTH]
+        builder = (
+            _builder(_name(name), ca.subject, key, now - BACKDATED, until, is_ca=False)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False
+            )
+        )
+        if hosts:
+            builder = builder.add_extension(x509.SubjectAlternativeName(map(_host, hosts)), critical=False)
+        certificate, file = builder.sign(ca_key, hashes.SHA256()), self.folder / f"{stem}.crt"
+        _write_key(self.folder / f"{stem}.key", key)
+        _write_certificates(file, [certificate])
+        return file
+
+    def _signer(self) -> tuple[x509.Certificate, Any]:
+        try:
+            key = serialization.load_pem_private_key(self.key_file.read_bytes(), None)
+        except FileNotFoundError:
+            raise CommandError(
+                f"there is no {self.key_file}: give the folder of the CA with --dir, or make a CA with"
+                " `holdfast certs ca`"
+            ) from None
+        except (ValueError, TypeError):
+            raise CommandError(
+                f"{self.key_file} is not a private key in PEM form without a password"
+            ) from None
+        for ca in read(self.bundle):
+            if ca.public_key() == key.public_key():
+                return ca, key
+        raise CommandError(f"{self.key_file} is the key of no certificate in {self.bundle}")
+
+
+def read(file: Path) -> list[x509.Certificate]:
+    """The certificates in a file."""
+    try:
+        with file.open("rb") as source:
+            return x509.load_pem_x509_certificates(source.read(FILE_BYTES_MAX))
+    except ValueError:
+        raise CommandError(f"{file} has no certificate in PEM form (-----BEGIN CERTIFICATE-----)") from None
+
+
+def describe(file: Path) -> list[dict[str, Any]]:
+    """The JSON fields of each certificate in a file."""
+    return [{"file": str(file), **_fields(certificate)} for certificate in read(file)]
+
+
+def _fields(certificate: x509.Certificate) -> dict[str, Any]:
+    found: dict[type, Any] = {type(each.value): each.value for each in certificate.extensions}
+    hosts = [str(name.value) for name in found.get(x509.SubjectAlternativeName, ())]
+    is_ca = x509.BasicConstraints in found and found[x509.BasicConstraints].ca
+    start, end, now = certificate.not_valid_before_utc, certificate.not_valid_after_utc, datetime.now(UTC)
+    return {
+        "kind": "ca" if is_ca else "node" if hosts else "client",
+        "name": _name_text(certificate.subject),
+        "hosts": hosts,
+        "issuer": _name_text(certificate.issuer),
+        "valid_from": start.isoformat(),
+        "valid_until": end.isoformat(),
+        "state": "not valid yet" if now < start else "expired" if now > end else "valid",
+    }
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
+
+
+def _name_text(name: x509.Name) -> str:
+    found = name.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return str(found[0].value) if found else name.rfc4514_string()
+
+
+def _host(text: str) -> x509.GeneralName:
+    if text.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 - it is refused
+        raise CommandError(f"nobody connects to {text}: give the hosts under which the node is reached")
+    with contextlib.suppress(ValueError):
+        return x509.IPAddress(ipaddress.ip_address(text.strip("[]")))
+    name = text.lower().removesuffix(".")
+    if not _DNS_NAME.fullmatch(name):
+        raise CommandError(f"{text!r} is no host name or IP address: give each host alone, without a port")
+    return x509.DNSName(name)
+
+
+def _builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, start: datetime, end: datetime,
+    *, is_ca: bool,
+) -> x509.CertificateBuilder:  # fmt: skip
+    usage = x509.KeyUsage(
+        digital_signature=True, key_cert_sign=is_ca, crl_sign=is_ca, content_commitment=False,
+        key_encipherment=False, data_encipherment=False, key_agreement=False, encipher_only=False,
+        decipher_only=False,
+    )  # fmt: skip
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(start)
+        .not_valid_after(end)
+        .add_extension(x509.BasicConstraints(is_ca, 0 if is_ca else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _write_certificates(file: Path, certificates: Sequence[x509.Certificate]) -> None:
+    replace_file(file, b"".join(certificate.public_bytes(_PEM) for certificate in certificates), 0o644)
+
+
+def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
+    replace_file(
+        file, key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    )

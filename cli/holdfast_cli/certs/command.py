@@ -1,0 +1,215 @@
+"""`holdfast certs ...`: makes a private CA and certificates. authority.py writes the files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from pathlib import Path
+
+import click
+
+from holdfast_cli.certs import authority
+from holdfast_cli.commands import CommandError, Options, note, noun, output_option, verb
+from holdfast_cli.output import print_json, print_table
+from holdfast_cli.safe_files import locked
+
+NODE_NAME = "holdfast-node"
+
+EXAMPLES = """
+# A CA, and certificates for a node and for yourself, in ./certs
+$ holdfast certs ca
+$ holdfast certs node --id 1 cache-1.example.com 10.0.0.1
+$ holdfast certs client admin
+"""
+
+_CA = """
+# Make ./certs/ca.crt and ca.key
+$ holdfast certs ca
+
+# Replace the CA. After each command, install the changed files on all nodes and clients
+$ holdfast certs ca --rotate
+$ holdfast certs renew
+$ holdfast certs ca --retire
+"""
+
+_NODE = """
+# For node 1, with every host under which it is reached
+$ holdfast certs node --id 1 cache-1.example.com 10.0.0.1
+
+# For a node that joins, and has no id yet
+$ holdfast certs node --file cache-4 cache-4.example.com
+"""
+
+_CLIENT = """
+# Make ./certs/billing.crt and billing.key
+$ holdfast certs client billing
+"""
+
+_RENEW = """
+# Issue all certificates of ./certs again
+$ holdfast certs renew
+
+# Only that of node 1
+$ holdfast certs renew node-1
+"""
+
+_SHOW = """
+# Show all certificates of ./certs
+$ holdfast certs show
+
+# Show one file
+$ holdfast certs show /etc/holdfast/node.crt
+"""
+
+_folder_option = click.option(
+    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), default="certs",
+    help="Folder of the CA and the certificates. Default: ./certs.",
+)  # fmt: skip
+_DAYS = click.IntRange(1, 36_500)
+_days_option = click.option("--days", type=_DAYS, default=365, help="How long it is valid. Default: 365.")
+_replace_option = click.option("--replace", is_flag=True, help="Replace the files if they exist.")
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "certs", "Makes a private CA and certificates for TLS.", EXAMPLES)
+    verb(group, "ca", _CA)(ca)
+    verb(group, "node", _NODE)(node)
+    verb(group, "client", _CLIENT)(client)
+    verb(group, "renew", _RENEW)(renew)
+    verb(group, "show", _SHOW)(show)
+
+
+@click.option("--rotate", is_flag=True, help="Sign with a new CA from now on, and keep trusting the old one.")
+@click.option("--retire", is_flag=True, help="Stop trusting earlier CAs.")
+@click.option("--days", type=_DAYS, default=3650, help="How long it is valid. Default: 3650.")
+@_folder_option
+@output_option
+@click.pass_obj
+def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) -> None:
+    """Makes a certificate authority, or replaces it.
+
+    Nodes and clients need ca.crt. Keep ca.key away from them: it can make any certificate.
+    """
+    if rotate and retire:
+        raise click.UsageError("--rotate and --retire are separate steps")
+    if not (rotate or retire):
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with _opened(folder) as signer:
+        if retire:
+            signer.retire_earlier()
+        elif not rotate and (signer.bundle.exists() or signer.key_file.exists()):
+            raise CommandError(f"{folder} already has a CA; --rotate replaces it")
+        else:
+            signer.create(timedelta(days))
+    _print(options, [signer.bundle])
+    if (rotate or retire) and not options.is_json:
+        then = ", then run `holdfast certs renew`" if rotate else ""
+        note(f"Next: install {signer.bundle} on all nodes and clients{then}")
+
+
+@click.argument("hosts", nargs=-1, required=True)
+@click.option("--id", "number", type=click.IntRange(1, 65_535), help="Only the node with this id can use it.")
+@click.option(
+    "--file", "stem", metavar="NAME", help="Write NAME.crt and NAME.key. Default: node-ID, or node."
+)
+@_days_option
+@_replace_option
+@_folder_option
+@output_option
+@click.pass_obj
+def node(
+    options: Options, hosts: tuple[str, ...], number: int | None, stem: str | None, days: int, replace: bool,
+    folder: Path,
+) -> None:  # fmt: skip
+    """Makes the certificate of a node.
+
+    HOSTS are the names and IP addresses under which nodes and clients reach it.
+    """
+    suffix = f"-{number}" if number else ""
+    _print(options, [_issue(folder, stem or f"node{suffix}", NODE_NAME + suffix, hosts, days, replace)])
+
+
+@click.argument("name")
+@_days_option
+@_replace_option
+@_folder_option
+@output_option
+@click.pass_obj
+def client(options: Options, name: str, days: int, replace: bool, folder: Path) -> None:
+    """Makes the certificate of a client: NAME.crt and NAME.key."""
+    if name.lower().startswith(NODE_NAME):
+        raise click.UsageError(f"names that start with {NODE_NAME} are for nodes: choose another one")
+    _print(options, [_issue(folder, name, name, (), days, replace)])
+
+
+@click.argument("names", nargs=-1)
+@_days_option
+@_folder_option
+@output_option
+@click.pass_obj
+def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> None:
+    """Issues certificates again, with new keys. By default all of the folder."""
+    with _opened(folder) as signer:
+        named = [folder / f"{_checked(Path(name).name.removesuffix('.crt'))}.crt" for name in names]
+        old = {file: authority.describe(file)[0] for file in named or _files_in(folder)}
+        issued = [
+            signer.issue(file.stem, fields["name"], fields["hosts"], timedelta(days))
+            for file, fields in old.items()
+            if fields["kind"] != "ca"
+        ]
+    _print(options, issued)
+
+
+@click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True, dir_okay=False))
+@_folder_option
+@output_option
+@click.pass_obj
+def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
+    """Shows names, issuer and dates of certificates. By default all of the folder."""
+    _print(options, files or _files_in(folder))
+
+
+def _files_in(folder: Path) -> list[Path]:
+    files = sorted(folder.glob("*.crt"))
+    if not files:
+        raise CommandError(f"{folder} has no certificates (*.crt): give their folder with --dir")
+    return files
+
+
+@contextmanager
+def _opened(folder: Path) -> Iterator[authority.Authority]:
+    if not folder.exists():
+        raise CommandError(f"there is no folder {folder}: give it with --dir, or run `holdfast certs ca`")
+    with locked(folder):
+        yield authority.Authority(folder)
+
+
+def _checked(stem: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}", stem) or stem.lower() == "ca":
+        raise click.UsageError(f"{stem!r}: a name has 1 to 64 of A-Z a-z 0-9 . _ @ -, and is not 'ca'")
+    return stem
+
+
+def _issue(folder: Path, stem: str, name: str, hosts: tuple[str, ...], days: int, replace: bool) -> Path:
+    with _opened(folder) as signer:
+        for file in (folder / f"{_checked(stem)}.crt", folder / f"{stem}.key"):
+            if file.exists() and not replace:
+                raise CommandError(f"{file} exists; --replace replaces it")
+        return signer.issue(stem, name, hosts, timedelta(days))
+
+
+def _print(options: Options, files: Iterable[Path]) -> None:
+    rows = [fields for file in files for fields in authority.describe(file)]
+    if options.is_json:
+        print_json(rows)
+        return
+    print_table(
+        ("FILE", "NAME", "HOSTS", "ISSUER", "UNTIL", "STATE"),
+        [
+            (r["file"], r["name"], ",".join(r["hosts"]), r["issuer"], r["valid_until"][:10], r["state"])
+            for r in rows
+        ],
+    )

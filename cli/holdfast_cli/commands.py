@@ -1,0 +1,409 @@
+"""What every command shares: how it is declared, the options all commands take, how it runs and how it fails.
+
+- `verb` and `noun` register commands. Each needs examples, which its help page shows; registering one without
+  examples fails.
+- `Options` holds --endpoints, --tls-*, --timeout and --output. They may come before or after the verb.
+- `run` runs a command's coroutine. Failures become one sentence and an exit code: 0 ok, 1 error, 2 usage,
+  3 refused (nothing was changed), 4 outcome unknown.
+
+Data goes to stdout, everything else to stderr (`note`).
+
+Examples open with what they do, as kubectl's do. What commands print is in output.py, the types of their
+arguments in parameters.py.
+"""
+
+from __future__ import annotations
+
+import os
+import textwrap
+from collections.abc import Callable, Coroutine
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+import holdfast
+from click.core import ParameterSource
+from holdfast._shared.network.settings import VARIABLES, Tls, token_from_environment
+from holdfast.errors import HoldfastError, PreviousNotKeptError
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.types import Outcome
+
+from holdfast_cli import context_file, suggestions
+from holdfast_cli.lazy import asyncio
+from holdfast_cli.parameters import SECONDS
+
+if TYPE_CHECKING:
+    from holdfast._connect import Connecting
+
+    from holdfast_cli.context_file import Context
+
+DEFAULT_ENDPOINT = "127.0.0.1:7400"
+DEFAULT_TIMEOUT_S = 5.0
+
+EXIT_ERROR = 1
+EXIT_USAGE = 2
+EXIT_REFUSED = 3
+EXIT_UNKNOWN = 4
+
+# Where the root's context keeps the words of the command line.
+WORDS = "holdfast.words"
+
+Returned = TypeVar("Returned")
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+class CommandError(click.ClickException):
+    """The command failed. click prints the message and exits with the exit code."""
+
+    def __init__(self, message: str, exit_code: int = EXIT_ERROR, cause: HoldfastError | None = None) -> None:
+        super().__init__(message)
+        self.cause = cause
+        vars(self)["exit_code"] = exit_code  # click declares it for the class, and reads it from the instance
+
+
+class InterruptedCommandError(CommandError):
+    """Ctrl-C ended the command. The message names what may still happen."""
+
+
+# ---- declaring commands ------------------------------------------------------------
+
+
+class ExamplesMixin:
+    """Ends a help page with the command's examples, as written, and the exit codes."""
+
+    examples = ""
+
+    def format_epilog(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Called by click at the end of a help page."""
+        if self.examples:
+            formatter.write("\nExamples:\n" + textwrap.indent(self.examples, "  ") + "\n")
+        formatter.write("\nExit codes: 0 ok, 1 error, 2 usage, 3 refused (no effect), 4 outcome unknown\n")
+
+
+class Verb(ExamplesMixin, click.Command):
+    """A command that does something, such as `shard split`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Called by click. Explains how to pass a value that looks like an option, such as -5."""
+        count = len(args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as problem:
+            words = ctx.find_root().meta.get(WORDS)
+            if words is None or problem.possibilities:
+                raise
+            line = suggestions.with_separator(self, ctx, words, count)
+            if not line:
+                raise
+            text = f"{problem.format_message()} If it is a value, write -- before the values: {line}"
+            raise click.UsageError(text, ctx) from None
+
+
+class Noun(ExamplesMixin, click.Group):
+    """A group of commands about one thing, such as `shard`."""
+
+    command_class = Verb
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Called by click. Suggests a command when there is none of this name."""
+        name, names = args[0], self.list_commands(ctx)
+        if name not in names and not name.startswith("-") and not ctx.resilient_parsing:
+            likely = suggestions.commands_like(name, names, below_noun=ctx.parent is not None)
+            text = " or ".join(f"`{ctx.command_path} {other}`" for other in likely)
+            raise click.UsageError(
+                f"There is no command {name!r}." + (f" Did you mean {text}?" if text else ""), ctx
+            )
+        return super().resolve_command(ctx, args)
+
+
+def verb(group: click.Group, name: str, examples: str) -> Callable[[Callable[..., Any]], Verb]:
+    """Registers a function as a command of `group`. Its docstring is the help page."""
+
+    def register(function: Callable[..., Any]) -> Verb:
+        command = click.command(name, cls=Verb)(function)
+        command.examples = _check_examples(name, examples)
+        group.add_command(command)
+        return command
+
+    return register
+
+
+def noun(parent: click.Group, name: str, text: str, examples: str) -> Noun:
+    """Registers a group of commands under `parent`."""
+    group = Noun(name, help=text)
+    group.examples = _check_examples(name, examples)
+    parent.add_command(group)
+    return group
+
+
+def _check_examples(name: str, examples: str) -> str:
+    text = textwrap.dedent(examples).strip()
+    if "$ " not in text:
+        raise ValueError(f"command {name!r} has no example")
+    return text
+
+
+# ---- options that all commands take ------------------------------------------------
+
+
+class Options:
+    """The options of all commands, and the context that completes them. click passes them as `obj`.
+
+    What was typed counts more than the environment, and that more than the current context. The current
+    context is not used with endpoints from elsewhere: its namespace may not exist there.
+    """
+
+    def __init__(self, connect: Callable[..., Connecting] | None = None) -> None:
+        self._connect = connect
+        self.given: dict[str, Any] = {}  # field -> its value on the command line or in the environment
+        self.typed: set[str] = set()  # the fields that were given on the command line
+        self._is_cluster_noted = False
+        self.run_coroutine: Callable[[Coroutine[Any, Any, Any]], Any] | None = None  # of `holdfast shell`
+
+    @cached_property
+    def context(self) -> Context | None:
+        """The context that is used. Raises click.UsageError if there is none of the given name."""
+        if "context" not in self.given and "endpoints" in self.given:
+            return None
+        known = context_file.read()
+        name = self.given.get("context") or known.current
+        return known.get(name) if name else None
+
+    @property
+    def endpoints(self) -> str:
+        """The nodes to connect to."""
+        is_overruled = "context" in self.typed and "endpoints" not in self.typed
+        if "endpoints" in self.given and not is_overruled:
+            return str(self.given["endpoints"])
+        return self.context.endpoints if self.context else DEFAULT_ENDPOINT
+
+    @property
+    def tls(self) -> Tls | bool:
+        """The `tls` of `holdfast.connect`."""
+        found = Tls(*(self._setting(f"tls_{field}") for field in Tls._fields))
+        return found if any(found) else "s://" in self.endpoints.lower()
+
+    def _setting(self, field: str) -> str | None:
+        """A context that was typed counts more than the environment, which is meant for another cluster."""
+        if field in self.typed or (field in self.given and "context" not in self.typed):
+            return self.given[field] or None
+        return getattr(self.context, field, None)
+
+    @property
+    def credentials(self) -> dict[str, Any]:
+        """The arguments of `holdfast.connect` that say whom to trust and who is calling."""
+        return {"tls": self.tls, "api_token": self._api_token()}
+
+    def _api_token(self) -> str | Path:
+        if "token_file" in self.typed:
+            return Path(self.given["token_file"])
+        if not self.tls or self.endpoints.startswith("unix:"):
+            return ""
+        inherited = "" if "context" in self.typed else self.given.get("api_token", token_from_environment())
+        file = getattr(self.context, "token_file", None) if not inherited else None
+        return Path(file) if file else inherited
+
+    @property
+    def timeout_s(self) -> float:
+        """The time limit for an operation."""
+        of_context = self.context.timeout_s if self.context and "timeout_s" not in self.given else None
+        return float(self.given.get("timeout_s") or of_context or DEFAULT_TIMEOUT_S)
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of commands without -n."""
+        return self.context.namespace or DEFAULT_NAMESPACE if self.context else DEFAULT_NAMESPACE
+
+    @property
+    def output(self) -> str:
+        """Table or json."""
+        return str(self.given.get("output", "table"))
+
+    def note_cluster(self) -> None:
+        """Names the cluster before it is changed, once, if a context chose it: nobody typed its address."""
+        is_from_context = self.context is not None and self.context.endpoints == self.endpoints
+        if is_from_context and not self._is_cluster_noted and not self.is_json:
+            assert self.context is not None
+            note(f"context {self.context.name}: {self.endpoints}")
+        self._is_cluster_noted = True
+
+    @property
+    def connect(self) -> Callable[..., Connecting]:
+        """Connects a client: `holdfast.connect`, unless a test has another."""
+        return self._connect or holdfast.connect
+
+    @property
+    def is_shell(self) -> bool:
+        """Whether `holdfast shell` runs the command."""
+        return self.run_coroutine is not None
+
+    @property
+    def is_json(self) -> bool:
+        """Whether to print JSON."""
+        return self.output == "json"
+
+    def __repr__(self) -> str:
+        return f"<Options {self.endpoints}, {self.output}, {self.timeout_s} s>"
+
+
+def _store_as(field: str) -> Callable[[click.Context, click.Parameter, Any], Any]:
+    """Stores a value in `Options` if it is given: the option may be on the other side of the verb.
+
+    An environment variable is read on both sides, and must not replace what was typed.
+    """
+
+    def callback(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
+        options = ctx.ensure_object(Options)
+        is_typed = ctx.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE
+        if value is not None and (is_typed or field not in options.given):
+            options.given[field] = value
+        if is_typed:
+            options.typed.add(field)
+        return value
+
+    return callback
+
+
+def output_option(function: Function) -> Function:
+    """-o table|json."""
+    return click.option(
+        "-o", "--output", type=click.Choice(["table", "json"]), expose_value=False,
+        callback=_store_as("output"), help="Output format. Default: table.",
+    )(function)  # fmt: skip
+
+
+def complete_context(_ctx: click.Context, _parameter: click.Parameter, typed: str) -> list[str]:
+    """Completes the name of a context."""
+    return sorted(name for name in context_file.read().named if name.startswith(typed))
+
+
+def tls_options(function: Function) -> Function:
+    """--tls-ca, --tls-cert, --tls-key, --tls-server-name and --token-file."""
+    function = click.option(
+        "--token-file", metavar="FILE", expose_value=False, callback=_store_as("token_file"),
+        help="File with your API token. Or set HOLDFAST_TOKEN.",
+    )(function)  # fmt: skip
+    texts = {
+        "server_name": ("NAME", "Name in the nodes' certificates, if not their host."),
+        "key": ("FILE", "Key of the client certificate."),
+        "cert": ("FILE", "Client certificate."),
+        "ca": ("FILE", "Use TLS, and trust these CAs."),
+    }
+    for field, (metavar, text) in texts.items():
+        function = click.option(
+            f"--tls-{field.replace('_', '-')}", metavar=metavar, envvar=VARIABLES[field], expose_value=False,
+            callback=_store_as(f"tls_{field}"), help=text,
+        )(function)  # fmt: skip
+    return function
+
+
+def endpoints_option(function: Function) -> Function:
+    """--endpoints, --context and --timeout. Eager, because they decide the default of --namespace."""
+    function = tls_options(function)
+    function = click.option(
+        "--timeout", type=SECONDS, expose_value=False, callback=_store_as("timeout_s"), is_eager=True,
+        help="Time limit for an operation, such as 500ms or 5s. Default: 5s.",
+    )(function)  # fmt: skip
+    function = click.option(
+        "--context", metavar="NAME", envvar="HOLDFAST_CONTEXT", expose_value=False,
+        callback=_store_as("context"), is_eager=True, shell_complete=complete_context,
+        help="Use the cluster of this context (`holdfast context list`). Environment variable:"
+        " HOLDFAST_CONTEXT.",
+    )(function)  # fmt: skip
+    return click.option(
+        "--endpoints", metavar="HOST:PORT[,...]", envvar="HOLDFAST_ENDPOINTS", expose_value=False,
+        callback=_store_as("endpoints"), is_eager=True,
+        help="Addresses of one or more nodes of the cluster. Environment variable: HOLDFAST_ENDPOINTS."
+        f" Default: those of the current context, or {DEFAULT_ENDPOINT}.",
+    )(function)  # fmt: skip
+
+
+def _namespace_or_default(ctx: click.Context, _parameter: click.Parameter, given: str | None) -> str:
+    return given if given is not None else ctx.ensure_object(Options).namespace
+
+
+def namespace_option(function: Function) -> Function:
+    """-n."""
+    return click.option(
+        "-n", "--namespace", callback=_namespace_or_default,
+        help=f"Namespace of the keys. Default: that of the context, or {DEFAULT_NAMESPACE!r}.",
+    )(function)  # fmt: skip
+
+
+def cluster_options(function: Function) -> Function:
+    """--endpoints, --timeout and --output: for every command that connects to a cluster."""
+    return endpoints_option(output_option(function))
+
+
+def dry_run_option(function: Function) -> Function:
+    """--dry-run."""
+    return click.option(
+        "--dry-run", is_flag=True, help="Show what the command would do, and change nothing."
+    )(function)  # fmt: skip
+
+
+# ---- running -----------------------------------------------------------------------
+
+
+def exit_code_of(problem: HoldfastError) -> int:
+    """3: nothing was changed. 4: the outcome is unknown. 1: it was applied, but its result is lost."""
+    if problem.outcome is Outcome.REFUSED:
+        return EXIT_REFUSED
+    return EXIT_ERROR if isinstance(problem, PreviousNotKeptError) else EXIT_UNKNOWN
+
+
+def explain(problem: HoldfastError) -> str:
+    """The error for a person: what is wrong, whether anything was changed, when to retry."""
+    parts = [str(problem)]
+    if problem.field and problem.field not in problem.message:
+        parts.append(f"field {problem.field}")
+    if problem.retry_after_ms:
+        parts.append(f"retry after {problem.retry_after_ms} ms")
+    if problem.outcome is Outcome.UNKNOWN:
+        parts.append("outcome unknown: it may have been applied, so read before you retry")
+    elif problem.outcome is Outcome.REFUSED:
+        parts.append("nothing was changed")
+    return "; ".join(parts)
+
+
+def run(
+    work: Coroutine[Any, Any, Returned], *, writes: bool = False, next_step: str = "", continues: str = ""
+) -> Returned:
+    """Runs a command's coroutine. Raises CommandError with a sentence and an exit code.
+
+    Args:
+        work: the coroutine.
+        writes: an interrupted command may have changed something.
+        next_step: which command helps after a refusal. The server's message gives the reason.
+        continues: what continues in the cluster after Ctrl-C, and which command follows it.
+    """
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or gRPC prints each failed handshake, in its own words
+    context = click.get_current_context(silent=True)
+    options = context.find_object(Options) if context is not None else None
+    try:
+        # Here, because Ctrl-C may come while asyncio loads.
+        run_coroutine = (options and options.run_coroutine) or asyncio.run
+        return run_coroutine(work)  # type: ignore[no-any-return]
+    except HoldfastError as problem:
+        text = explain(problem)
+        if next_step and problem.outcome is Outcome.REFUSED:
+            text += f"\nNext: {next_step}"
+        raise CommandError(text, exit_code_of(problem), problem) from None
+    except KeyboardInterrupt:
+        if continues:
+            raise InterruptedCommandError(f"interrupted: {continues}", EXIT_UNKNOWN) from None
+        if writes:
+            raise InterruptedCommandError(
+                "interrupted: the change may have been applied", EXIT_UNKNOWN
+            ) from None
+        raise InterruptedCommandError("interrupted") from None
+    finally:
+        work.close()  # if it never ran, Python would print a warning
+
+
+def note(text: str) -> None:
+    """Prints to stderr: progress, explanations, hints."""
+    click.echo(text, err=True)

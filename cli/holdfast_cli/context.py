@@ -1,0 +1,251 @@
+"""`holdfast context ...`: manages names for clusters. context_file.py reads and writes them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+from holdfast._shared.network.settings import Tls
+from holdfast.errors import HoldfastError
+
+from holdfast_cli import context_file
+from holdfast_cli.commands import Options, complete_context, note, noun, output_option, tls_options, verb
+from holdfast_cli.output import print_json, print_table
+from holdfast_cli.parameters import SECONDS
+
+EXAMPLES = """
+# Name a cluster, and use it in every command from now on
+$ holdfast context add prod --endpoints 10.0.0.1:7400,10.0.0.2:7400
+$ holdfast context use prod
+
+# Use another one for a single command
+$ holdfast --context staging cluster status
+"""
+
+_ADD = """
+# Name a cluster; the first context is used at once
+$ holdfast context add prod --endpoints 10.0.0.1:7400,10.0.0.2:7400
+
+# With a namespace for commands without -n, and more time
+$ holdfast context add fleet --endpoints 10.0.0.1:7400 --namespace devices --timeout 10s
+
+# With TLS
+$ holdfast context add prod --endpoints cache-1:7400 --tls-ca ca.crt --tls-cert me.crt --tls-key me.key
+
+# Change it
+$ holdfast context add fleet --endpoints 10.0.0.7:7400 --replace
+"""
+
+_LIST = """
+# List all contexts; * marks the one that commands use
+$ holdfast context list
+"""
+
+_USE = """
+# Use prod in every command that names no other cluster
+$ holdfast context use prod
+"""
+
+_SHOW = """
+# Show the context that commands use
+$ holdfast context show
+
+# Print the endpoints of prod
+$ holdfast context show prod -o json | jq -r .endpoints
+"""
+
+_REMOVE = """
+# Forget the name; the cluster itself is not touched
+$ holdfast context remove staging
+"""
+
+_RENAME = """
+# Rename prod to eu-prod
+$ holdfast context rename prod eu-prod
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "context", "Manages contexts: names for clusters.", EXAMPLES)
+    verb(group, "add", _ADD)(add)
+    verb(group, "list", _LIST)(list_contexts)
+    verb(group, "use", _USE)(use)
+    verb(group, "show", _SHOW)(show)
+    verb(group, "remove", _REMOVE)(remove)
+    verb(group, "rename", _RENAME)(rename)
+
+
+def _new_name(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:
+    if not name.isprintable() or not name.strip() or name != name.strip() or len(name) > 64:
+        raise click.BadParameter(f"{name!r}: use 1 to 64 visible characters")
+    return name
+
+
+def _fields(found: context_file.Context, current: str | None) -> dict[str, Any]:
+    return {**found._asdict(), "current": found.name == current}
+
+
+def _used(options: Options, known: context_file.Contexts) -> str | None:
+    """The name of the context that commands use here."""
+    name: str | None = options.given.get("context") or known.current
+    return name
+
+
+def _note_environment(options: Options) -> None:
+    if endpoints := options.given.get("endpoints"):
+        note(f"HOLDFAST_ENDPOINTS is set: commands without --context connect to {endpoints}")
+
+
+@click.argument("name", callback=_new_name)
+@click.option(
+    "--endpoints", "nodes", metavar="HOST:PORT[,...]", required=True, help="Addresses of its nodes."
+)
+@click.option("-n", "--namespace", help="Namespace of commands without -n.")
+@click.option("--timeout", metavar="DURATION", help="Time limit of commands without --timeout, such as 10s.")
+@tls_options
+@click.option("--replace", is_flag=True, help="Replace the context of this name.")
+@output_option
+@click.pass_obj
+def add(
+    options: Options, name: str, nodes: str, namespace: str | None, timeout: str | None, replace: bool
+) -> None:
+    """Names a cluster.
+
+    It is stored in ~/.config/holdfast/config.toml, or in the file that HOLDFAST_CONFIG names.
+    """
+    from holdfast._connect import find_credentials, parse_endpoints  # loads gRPC
+
+    tls = {field: _typed(options, f"tls_{field}") for field in Tls._fields}
+    try:
+        parse_endpoints(nodes)
+        if any(tls.values()):
+            find_credentials(Tls(**tls), nodes)
+    except HoldfastError as problem:
+        raise click.UsageError(f"--{problem.message}".replace("--tls.", "--tls-")) from None
+    if timeout is not None:
+        SECONDS.convert(timeout, None, None)
+    wanted = {
+        "endpoints": nodes,
+        "namespace": namespace,
+        "timeout": timeout,
+        "token_file": _typed(options, "token_file"),
+    }
+    wanted |= {f"tls_{field}": value for field, value in tls.items()}
+    with context_file.changing() as document:
+        tables = document.setdefault("contexts", {})
+        if name in tables and not replace:
+            raise click.UsageError(f"there already is a context {name!r}; --replace changes it")
+        table = tables.setdefault(name, {})
+        for field, value in wanted.items():
+            if value is not None:
+                table[field] = value
+            else:
+                table.pop(field, None)
+        if "current" not in document:
+            document["current"] = name
+    _print(options, name, f"context {name} is stored")
+
+
+def _typed(options: Options, field: str) -> str | None:
+    """An option of the command line. Files get their full path: the context is used in other folders."""
+    if field not in options.typed:
+        return None
+    value: str = options.given[field]
+    return (value if field == "tls_server_name" else str(Path(value).expanduser().absolute())) or None
+
+
+def _print(options: Options, name: str, text: str) -> None:
+    """Reports a change: the context as it is now, and whether commands use it."""
+    known = context_file.read()
+    if options.is_json:
+        print_json(_fields(known.named[name], known.current))
+        return
+    is_used = known.current == name
+    note(text + (", and commands use it" if is_used else f"; to use it: holdfast context use {name}"))
+    if is_used:
+        _note_environment(options)
+
+
+@output_option
+@click.pass_obj
+def list_contexts(options: Options) -> None:
+    """Lists all contexts. The one that commands use is marked."""
+    known = context_file.read()
+    used = _used(options, known)
+    rows = [_fields(found, used) for _, found in sorted(known.named.items())]
+    if options.is_json:
+        print_json(rows)
+        return
+    if not rows:
+        note("no contexts; to add one: holdfast context add NAME --endpoints HOST:PORT[,...]")
+        return
+    names = ("name", "endpoints", "namespace", "timeout")
+    table = [("*" if row["current"] else " ", *(row[name] for name in names)) for row in rows]
+    print_table((" ", "NAME", "ENDPOINTS", "NAMESPACE", "TIMEOUT"), table)
+    _note_environment(options)
+
+
+@click.argument("name", shell_complete=complete_context)
+@output_option
+@click.pass_obj
+def use(options: Options, name: str) -> None:
+    """Uses a context in all commands that name no other cluster."""
+    context_file.read().get(name)
+    with context_file.changing() as document:
+        document["current"] = name
+    _print(options, name, f"context {name} is chosen")
+
+
+@click.argument("name", required=False, shell_complete=complete_context)
+@output_option
+@click.pass_obj
+def show(options: Options, name: str | None) -> None:
+    """Shows one context, by default the one that commands use."""
+    known = context_file.read()
+    used = _used(options, known)
+    chosen = name or used
+    if chosen is None:
+        raise click.UsageError("no context is in use; `holdfast context list` shows all")
+    fields = _fields(known.get(chosen), used)
+    if options.is_json:
+        print_json(fields)
+    else:
+        print_table(("FIELD", "VALUE"), [*fields.items(), ("file", known.path)])
+
+
+@click.argument("name", shell_complete=complete_context)
+@output_option
+@click.pass_obj
+def remove(options: Options, name: str) -> None:
+    """Forgets a context. The cluster is not touched."""
+    known = context_file.read()
+    found = known.get(name)
+    with context_file.changing() as document:
+        del document["contexts"][name]
+        if document.get("current") == name:
+            del document["current"]
+    if options.is_json:
+        print_json(_fields(found, None))
+        return
+    note(f"context {name} is removed")
+    if known.current == name:
+        note("no context is in use now; to choose one: holdfast context use NAME")
+
+
+@click.argument("name", shell_complete=complete_context)
+@click.argument("new_name", callback=_new_name)
+@output_option
+@click.pass_obj
+def rename(options: Options, name: str, new_name: str) -> None:
+    """Renames a context."""
+    known = context_file.read()
+    known.get(name)
+    if new_name in known.named:
+        raise click.UsageError(f"there already is a context {new_name!r}")
+    with context_file.changing() as document:
+        document["contexts"][new_name] = document["contexts"].pop(name)
+        if document.get("current") == name:
+            document["current"] = new_name
+    _print(options, new_name, f"context {name} is called {new_name}")

@@ -1,0 +1,148 @@
+"""Contexts: names for clusters, in the config file of the command line.
+
+    current = "prod"
+
+    [contexts.prod]
+    endpoints = "10.0.0.1:7400,10.0.0.2:7400"
+    namespace = "devices"        # optional: the default of -n
+    timeout = "10s"              # optional: the default of --timeout
+    tls_ca = "/etc/ca.crt"       # optional, as tls_cert, tls_key, tls_server_name and token_file
+
+The file is $HOLDFAST_CONFIG, or holdfast/config.toml in $XDG_CONFIG_HOME or ~/.config. A change keeps
+everything else in it, and replaces it at once: another command reads the old or the new file.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+
+from holdfast_cli.parameters import SECONDS
+from holdfast_cli.safe_files import locked, replace_file
+
+
+class Context(NamedTuple):
+    """A named cluster. None: the context does not say."""
+
+    name: str
+    endpoints: str
+    namespace: str | None
+    timeout: str | None
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    tls_key: str | None = None
+    tls_server_name: str | None = None
+    token_file: str | None = None
+
+    @property
+    def timeout_s(self) -> float | None:
+        """The timeout in seconds."""
+        return None if self.timeout is None else SECONDS.parse(self.timeout)
+
+
+class Contexts(NamedTuple):
+    """What the file says. current: the name of the context that commands use; it may be missing."""
+
+    path: Path
+    current: str | None
+    named: dict[str, Context]
+
+    def get(self, name: str) -> Context:
+        """The context of this name. Raises click.UsageError with the names that exist."""
+        if name not in self.named:
+            known = f"the contexts are {', '.join(sorted(self.named))}" if self.named else "there are none"
+            raise click.UsageError(
+                f"there is no context {name!r} in {self.path}; {known}."
+                f" To add it: holdfast context add {name} --endpoints HOST:PORT[,...]"
+            )
+        return self.named[name]
+
+
+def config_path() -> Path:
+    """Where the config file is, or would be."""
+    if chosen := os.environ.get("HOLDFAST_CONFIG"):
+        return Path(chosen)
+    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "holdfast" / "config.toml"
+
+
+def read() -> Contexts:
+    """Reads the file. Raises click.ClickException if it is damaged."""
+    path = config_path()
+    text = _text(path)
+    if not text:
+        return Contexts(path, None, {})
+    import tomllib  # most commands find no file
+
+    try:
+        return _parse(path, tomllib.loads(text))
+    except (tomllib.TOMLDecodeError, _WrongContentError) as problem:
+        raise click.ClickException(
+            f"{path} is damaged: {problem}. Correct it, or move it away and add the contexts again"
+            " (`holdfast context add`). Commands with --endpoints do not need it"
+        ) from None
+
+
+class _WrongContentError(Exception):
+    """The file is TOML, but not ours."""
+
+
+def _parse(path: Path, document: dict[str, Any]) -> Contexts:
+    current, tables = document.get("current"), document.get("contexts", {})
+    if current is not None and not isinstance(current, str):
+        raise _WrongContentError("current must be the name of a context, in quotes")
+    if not isinstance(tables, dict):
+        raise _WrongContentError("contexts must be tables such as [contexts.prod]")
+    return Contexts(path, current, {name: _context(name, table) for name, table in tables.items()})
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(encoding="utf-8-sig")
+    except (FileNotFoundError, NotADirectoryError):
+        return ""
+    except UnicodeDecodeError as problem:
+        raise click.ClickException(f"{path} is not UTF-8 at byte {problem.start}: save it as UTF-8") from None
+    except OSError as problem:
+        raise click.ClickException(f"cannot read {path}: {problem.strerror}") from None
+
+
+def _context(name: str, table: Any) -> Context:
+    if not isinstance(table, dict):
+        raise _WrongContentError(f"contexts.{name} must be a table: [contexts.{name}]")
+    if "endpoints" not in table:
+        raise _WrongContentError(f"contexts.{name} has no endpoints")
+    for field in Context._fields[1:]:
+        if field in table and not (isinstance(table[field], str) and table[field].strip()):
+            text = f"contexts.{name}.{field} must be text in quotes, not {table[field]!r}"
+            raise _WrongContentError(text)
+    found = Context(name, table["endpoints"], *map(table.get, Context._fields[2:]))
+    try:
+        found.timeout_s  # noqa: B018 it is parsed here, so that the message names the file
+    except ValueError as problem:
+        raise _WrongContentError(f"contexts.{name}.timeout: {problem}") from None
+    return found
+
+
+# ---- changes -----------------------------------------------------------------------
+
+
+@contextmanager
+def changing() -> Iterator[Any]:
+    """Yields the document of the file, which tomlkit reads, and stores it. Raises click.ClickException."""
+    import tomlkit  # keeps comments and unknown keys
+
+    path = config_path().resolve()  # a link stays one
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with locked(path.parent):
+            read()  # refuses a damaged file
+            document = tomlkit.parse(_text(path))
+            yield document
+            replace_file(path, tomlkit.dumps(document).encode())
+    except OSError as problem:
+        raise click.ClickException(f"cannot write {path}: {problem.strerror}") from None

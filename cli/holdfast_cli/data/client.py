@@ -1,0 +1,132 @@
+"""The client that a data command uses, and the options that configure it: namespace, session, freshness.
+
+`--session FILE` keeps a session over several commands. The token is read from the file before a command and
+written back after it, so a SESSION read never returns an older state than an earlier command has seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+import click
+from holdfast.errors import HoldfastError
+from holdfast.types import Level
+
+from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, run
+from holdfast_cli.data.state_files import StateFile, exclusively, read_state, write_state
+from holdfast_cli.parameters import MILLISECONDS
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+
+Answer = TypeVar("Answer")
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+LEVELS = [level.name.lower() for level in Level]
+
+
+class Freshness(NamedTuple):
+    """How fresh a read must be. Without a level and a bound: LINEARIZABLE, or SESSION with --session."""
+
+    level: Level | None = None
+    bound_ms: int | None = None
+    or_linearizable: bool = False
+
+    def arguments(self) -> dict[str, Any]:
+        """Keyword arguments for the client's methods."""
+        return {"level": self.level, "bound_ms": self.bound_ms, "or_linearizable": self.or_linearizable}
+
+
+def client_options(function: Function) -> Function:
+    """--namespace, --session, and the options of every command that connects to a cluster."""
+    function = click.option(
+        "--session", "session_file", type=StateFile(),
+        help="Keep a session in this file: reads then see what earlier commands with the same file wrote"
+        " or read.",
+    )(function)  # fmt: skip
+    return cluster_options(namespace_option(function))
+
+
+def freshness_options(function: Function) -> Function:
+    """--level, --bound, --or-linearizable."""
+    function = click.option(
+        "--or-linearizable", is_flag=True,
+        help="With --bound: fall back to a linearizable read when no replica is fresh enough.",
+    )(function)  # fmt: skip
+    function = click.option(
+        "--bound", "bound_ms", type=MILLISECONDS,
+        help="Maximum staleness, such as 500ms. Implies --level bounded.",
+    )(function)  # fmt: skip
+    return click.option("--level", type=click.Choice(LEVELS), help="Read level. Default: linearizable.")(
+        function
+    )
+
+
+def parse_freshness(level: str | None, bound_ms: int | None, or_linearizable: bool) -> Freshness:
+    """Combines the three options. Raises click.UsageError when they contradict each other."""
+    chosen = Level[level.upper()] if level is not None else None
+    if chosen is Level.BOUNDED and bound_ms is None:
+        raise click.UsageError("--level bounded needs --bound, such as --bound 500ms")
+    if bound_ms is not None and chosen not in (None, Level.BOUNDED):
+        raise click.UsageError(f"--bound needs --level bounded, not {level}")
+    if or_linearizable and bound_ms is None:
+        raise click.UsageError("--or-linearizable needs --bound")
+    return Freshness(chosen, bound_ms, or_linearizable)
+
+
+@asynccontextmanager
+async def open_client(
+    options: Options, namespace: str, session_file: Path | None = None
+) -> AsyncIterator[Client]:
+    """Connects a client. Loads the session from its file before, and saves it after."""
+    token = read_state(session_file) if session_file is not None else None
+    level = Level.LINEARIZABLE if session_file is None else Level.SESSION
+    async with options.connect(
+        options.endpoints,
+        namespace=namespace,
+        level=level,
+        timeout_s=options.timeout_s,
+        session=token or None,
+        name="holdfast cli",
+        **options.credentials,
+    ) as client:
+        try:
+            yield client
+        except BaseException:
+            # After a failure too: the session has seen what was read before it.
+            with suppress(CommandError, HoldfastError):
+                _save_session(session_file, client)
+            raise
+        try:
+            _save_session(session_file, client)
+        except CommandError as problem:
+            raise CommandError(
+                f"the command is done, but its session is not saved: {problem.message}"
+            ) from None
+
+
+def _save_session(file: Path | None, client: Client) -> None:
+    """Adds what the client has seen to the file, which another command may have changed meanwhile."""
+    if file is None:
+        return
+    with exclusively(file):
+        latest = read_state(file)
+        if latest:
+            client.merge_token(latest)
+        write_state(file, client.token)
+
+
+def ask_cluster(
+    options: Options, namespace: str, session_file: Path | None,
+    ask: Callable[[Client], Awaitable[Answer]], *, writes: bool = False,
+) -> Answer:  # fmt: skip
+    """Connects a client, runs `ask` with it and returns its answer. writes: see `run`."""
+
+    async def work() -> Answer:
+        async with open_client(options, namespace, session_file) as client:
+            return await ask(client)
+
+    return run(work(), writes=writes)

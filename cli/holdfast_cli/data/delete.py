@@ -1,0 +1,147 @@
+"""`holdfast del`: deletes a key or a range of keys, and asks before it empties a namespace."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from holdfast.errors import HoldfastError, Reason
+
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, verb
+from holdfast_cli.confirmation import confirm_deletion
+from holdfast_cli.data.client import Freshness, ask_cluster, client_options
+from holdfast_cli.data.options import IF_REVISION, PREVIOUS, note_pattern, note_previous
+from holdfast_cli.data.scan import PAGE_KEYS, pages
+from holdfast_cli.output import bytes_field, count_text, parse_bytes, print_json
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+    from holdfast.types import DeleteResult
+
+EXAMPLES = """
+# Delete a key
+$ holdfast del device/17/brightness
+
+# Delete all keys of a device atomically
+$ holdfast del --prefix device/17/
+
+# Count the keys first, then delete any number of them, page by page
+$ holdfast del --prefix device/ --dry-run
+$ holdfast del --prefix device/ --paged
+
+# Delete all keys of the namespace staging
+$ holdfast del -n staging --prefix "" --paged --confirm staging
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "del", EXAMPLES)(delete)
+
+
+@click.argument("key", required=False)
+@click.option("--prefix", help="Delete all keys that start with this prefix.")
+@click.option("--start", help="Delete all keys from this one on ...")
+@click.option("--end", help="... up to this one, which is kept.")
+@click.option("--paged", is_flag=True, help="Delete a range in pages of 1000 keys. Only each page is atomic.")
+@click.option(
+    "--confirm", metavar="NAMESPACE",
+    help="Name the namespace if the range covers all its keys. Without it, a terminal asks for the name.",
+)  # fmt: skip
+@IF_REVISION
+@PREVIOUS
+@dry_run_option
+@client_options
+@click.pass_obj
+def delete(
+    options: Options, key: str | None, prefix: str | None, start: str | None, end: str | None, paged: bool,
+    confirm: str | None, if_revision: int | None, previous: bool, dry_run: bool, namespace: str,
+    session_file: Path | None,
+) -> None:  # fmt: skip
+    """Deletes a key or a range of keys.
+
+    A range is deleted atomically. It must lie in one shard and have at most 1000 keys; --paged removes these
+    limits. A range that covers the whole namespace, such as an empty --prefix, needs --confirm.
+    """
+    given = {"prefix": prefix, "start": start, "end": end}
+    bounds = {name: parse_bytes(text) for name, text in given.items() if text is not None}
+    if (key is None) != bool(bounds):
+        raise click.UsageError("give either KEY or a range (--prefix, or --start and --end)")
+    if bounds and (previous or if_revision is not None):
+        raise click.UsageError("--previous and --if-revision only work with a single key")
+    ask = partial(ask_cluster, options, namespace, session_file)
+    if key is not None:
+        _delete_key(options, ask, _key_of(key), if_revision, previous=previous, dry_run=dry_run)
+        return
+    if dry_run:
+        found = ask(lambda client: _count(client, bounds))
+        _print_dry_run(options, found)
+        if found > PAGE_KEYS and not paged:
+            note(f"at most {PAGE_KEYS} keys can be deleted atomically: add --paged")
+        return
+    if not any(bounds.values()):
+        options.note_cluster()
+        confirm_deletion(namespace, confirm)
+    deleted = ask(lambda client: _delete_range(client, bounds, paged=paged), writes=True)
+    _print_deleted(options, {"deleted": deleted})
+    if not deleted:
+        note_pattern(prefix or "")
+
+
+def _key_of(key: str) -> bytes:
+    if not key:
+        raise click.UsageError("KEY is empty: is a shell variable not set?")
+    return parse_bytes(key)
+
+
+def _delete_key(
+    options: Options, ask: Callable[..., Any], key: bytes, if_revision: int | None, *, previous: bool,
+    dry_run: bool,
+) -> None:  # fmt: skip
+    if dry_run:
+        _print_dry_run(options, int(ask(lambda client: client.get(key)).found))
+        return
+    result: DeleteResult = ask(
+        lambda client: client.delete(key, if_revision=if_revision, return_previous=previous), writes=True
+    )
+    before = bytes_field("previous", result.previous) if previous else {}
+    fields = {**bytes_field("key", key), "revision": result.revision, "deleted": result.deleted, **before}
+    _print_deleted(options, fields)
+    if previous and not options.is_json:
+        note_previous(result.previous)
+
+
+async def _delete_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> int:
+    try:
+        return await client.delete_range(**bounds, atomic=not paged)
+    except HoldfastError as problem:
+        before = "; ".join(getattr(problem, "__notes__", ()))
+        if not before:
+            if problem.reason in (Reason.CROSS_SHARD, Reason.TOO_MANY_KEYS):
+                note("--paged deletes any number of keys in any number of shards, page by page")
+            raise
+        text = f"{problem}; {before}: repeat the command to delete the rest"
+        raise CommandError(text, EXIT_UNKNOWN) from None
+
+
+async def _count(client: Client, bounds: dict[str, Any]) -> int:
+    found = pages(client, bounds, None, keys_only=True, fresh=Freshness())
+    return sum([len(page.items) async for page in found])
+
+
+def _print_deleted(options: Options, fields: dict[str, Any]) -> None:
+    if options.is_json:
+        print_json(fields)
+    else:
+        click.echo(f"deleted {fields['deleted']}")
+
+
+def _print_dry_run(options: Options, found: int) -> None:
+    if options.is_json:
+        print_json({"would_delete": found, "dry_run": True})
+    else:
+        click.echo(f"would delete {count_text(found, 'key')}")
+        note("dry run: nothing was changed")

@@ -1,0 +1,51 @@
+"""Counts the keys that the cluster evicts while a file is loaded, from the counters of its replicas."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from holdfast._session.session import Session
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.placement.client import PlacementClient
+
+_TIMEOUT_S: Final = 2.0
+
+# (group, node) -> keys evicted since the node started.
+Counters = dict[tuple[int, int], int]
+
+
+async def eviction_counters(options: Options, client: Client) -> Counters | None:
+    """The counters of the replicas of a client's namespace. None: the cluster did not tell."""
+    if not isinstance(client._backend, Session):
+        return None  # the in-memory fake of tests evicts nothing, and has no nodes that could be asked
+    with suppress(HoldfastError, CommandError):
+        async with PlacementClient(
+            options.endpoints, min(options.timeout_s, _TIMEOUT_S), **options.credentials
+        ) as placement:
+            replicas, _ = await placement.replicas(await placement.nodes())
+        return {
+            (replica.shard.group, replica.node): replica.evicted
+            for replica in replicas
+            if replica.shard.namespace == client.namespace
+        }
+    return None
+
+
+def evicted_between(before: Counters | None, after: Counters | None) -> int | None:
+    """The keys that were evicted meanwhile, by whatever writes. None: not known.
+
+    All replicas of a shard evict the same keys, so the greatest difference counts. A node that restarted
+    counts from 0, and a shard that was split or moved has new replicas.
+    """
+    if before is None or after is None:
+        return None
+    known = {group for group, _ in before}
+    most: dict[int, int] = {}
+    for (group, node), count in after.items():
+        if (group, node) in before or group not in known:
+            most[group] = max(most.get(group, 0), count - before.get((group, node), 0))
+    return sum(most.values())

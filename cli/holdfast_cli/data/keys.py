@@ -1,0 +1,180 @@
+"""`holdfast put|cas|incr|touch`: each makes one call of the client and prints the result."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from holdfast_cli.commands import EXIT_ERROR, Options, note, verb
+from holdfast_cli.data.client import ask_cluster, client_options
+from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, note_previous, value_arguments, value_of
+from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json
+from holdfast_cli.parameters import TTL_MS
+
+_PUT = """
+# Write a key
+$ holdfast put device/17/brightness 80
+
+# Write it only if it does not exist, and let it expire after an hour
+$ holdfast put device/17/override '{"mode":"eco"}' --ttl 1h --if-absent
+
+# Store a file, or the output of a command, byte for byte
+$ holdfast put device/17/firmware --file ./manifest.json
+$ gzip -c report.csv | holdfast put report --file -
+"""
+
+_CAS = """
+# Write 60 only if the key still has revision 42
+$ holdfast cas device/17/brightness 42 60
+
+# Write only if the key does not exist
+$ holdfast cas device/17/owner 0 alice
+"""
+
+_INCR = """
+# Add 1
+$ holdfast incr device/17/reboots
+
+# Subtract 5, but refuse a result below 0
+$ holdfast incr --min 0 -- device/17/credits -5
+"""
+
+_TOUCH = """
+# Let a key expire in ten minutes
+$ holdfast touch device/17/override --ttl 10m
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    verb(root, "put", _PUT)(put)
+    verb(root, "cas", _CAS)(compare_and_set)
+    verb(root, "incr", _INCR)(increment)
+    verb(root, "touch", _TOUCH)(touch)
+
+
+@click.argument("key")
+@value_arguments
+@TTL
+@IF_REVISION
+@click.option("--if-absent", is_flag=True, help="Only if the key does not exist.")
+@click.option("--if-present", is_flag=True, help="Only if the key exists.")
+@PREVIOUS
+@client_options
+@click.pass_obj
+def put(
+    options: Options, key: str, value: str | None, file: Path | None, ttl_ms: int | None,
+    if_revision: int | None, if_absent: bool, if_present: bool, previous: bool, namespace: str,
+    session_file: Path | None,
+) -> None:  # fmt: skip
+    """Writes a key.
+
+    Without --ttl the key does not expire, even if it had a TTL before.
+
+    VALUE is text, or base64:... for other bytes. To store text that itself starts with base64:, use --file.
+    """
+    if (if_revision is not None) + if_absent + if_present > 1:
+        raise click.UsageError("give only one of --if-revision, --if-absent, --if-present")
+    raw, body = parse_bytes(key), value_of(value, file)
+
+    result = ask_cluster(
+        options, namespace, session_file,
+        lambda client: client.put(
+            raw, body, ttl_ms=ttl_ms, if_revision=if_revision, if_absent=if_absent, if_present=if_present,
+            return_previous=previous,
+        ),
+        writes=True,
+    )  # fmt: skip
+    if options.is_json:
+        before = bytes_field("previous", result.previous) if previous else {}
+        print_json({**bytes_field("key", raw), "revision": result.revision, **before})
+        return
+    click.echo(f"revision {result.revision}")
+    if previous:
+        note_previous(result.previous)
+
+
+def _print_revision(options: Options, key: bytes, revision: int) -> None:
+    if options.is_json:
+        print_json({**bytes_field("key", key), "revision": revision})
+    else:
+        click.echo(f"revision {revision}")
+
+
+@click.argument("key")
+@click.argument("revision", type=click.IntRange(min=0))
+@value_arguments
+@TTL
+@client_options
+@click.pass_obj
+def compare_and_set(
+    options: Options, key: str, revision: int, value: str | None, file: Path | None, ttl_ms: int | None,
+    namespace: str, session_file: Path | None,
+) -> None:  # fmt: skip
+    """Writes a key if its revision matches (compare-and-set).
+
+    REVISION 0 means that the key must not exist. Exit code 3: the key has another revision.
+    """
+    raw, body = parse_bytes(key), value_of(value, file)
+    result = ask_cluster(
+        options, namespace, session_file,
+        lambda client: client.compare_and_set(raw, revision, body, ttl_ms=ttl_ms), writes=True,
+    )  # fmt: skip
+    _print_revision(options, raw, result.revision)
+
+
+@click.argument("key")
+@click.argument("by", type=int, default=1)
+@click.option("--initial", type=int, default=0, help="Value of a key that does not exist. Default: 0.")
+@click.option("--min", "minimum", type=int, help="Refuse a result below this.")
+@click.option("--max", "maximum", type=int, help="Refuse a result above this.")
+@click.option(
+    "--ttl",
+    "ttl_ms",
+    type=TTL_MS,
+    help="Time to live if this creates the key. An existing key keeps its own.",
+)
+@client_options
+@click.pass_obj
+def increment(
+    options: Options, key: str, by: int, initial: int, minimum: int | None, maximum: int | None,
+    ttl_ms: int | None, namespace: str, session_file: Path | None,
+) -> None:  # fmt: skip
+    """Adds to a number and prints the result.
+
+    BY defaults to 1. If it is negative, write -- before the arguments: holdfast incr -- KEY -5
+    """
+    raw = parse_bytes(key)
+    result = ask_cluster(
+        options, namespace, session_file,
+        lambda client: client.increment(
+            raw, by, initial=initial, minimum=minimum, maximum=maximum, ttl_ms=ttl_ms
+        ),
+        writes=True,
+    )  # fmt: skip
+    if options.is_json:
+        print_json({**bytes_field("key", raw), "value": result.value, "revision": result.revision})
+    else:
+        click.echo(str(result.value))
+
+
+@click.argument("key")
+@TTL
+@client_options
+@click.pass_obj
+def touch(options: Options, key: str, ttl_ms: int | None, namespace: str, session_file: Path | None) -> None:
+    """Changes the time to live of a key.
+
+    Without --ttl the key no longer expires. Exit code 1: the key does not exist.
+    """
+    raw = parse_bytes(key)
+    revision = ask_cluster(
+        options, namespace, session_file, lambda client: client.touch(raw, ttl_ms=ttl_ms), writes=True
+    )
+    if options.is_json or revision:
+        _print_revision(options, raw, revision)
+    else:
+        note(f"key {bytes_text(raw)} does not exist")
+    if not revision:
+        click.get_current_context().exit(EXIT_ERROR)

@@ -1,0 +1,240 @@
+"""`holdfast load`: writes the rows of a file to the cluster, with many writes in flight.
+
+What the file is and what its rows are is decided in cli/files, before the first write. A row that fails does
+not stop the others. Loading the same file again is safe: each row is a plain put.
+"""
+
+from __future__ import annotations
+
+import codecs
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+import click
+from holdfast._shared.text_files import TextFileError
+
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    EXIT_UNKNOWN,
+    CommandError,
+    InterruptedCommandError,
+    Options,
+    dry_run_option,
+    note,
+    run,
+    verb,
+)
+from holdfast_cli.data import loader
+from holdfast_cli.data.client import client_options, open_client
+from holdfast_cli.files.load_progress import LoadProgress
+from holdfast_cli.files.opening import FORMATS, Asked, OpenFile, open_file
+from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.repeats import Repeats
+from holdfast_cli.files.rows import BadRow, Row
+from holdfast_cli.files.tables import SEPARATOR_NAMES
+from holdfast_cli.output import bytes_field, bytes_text, count_text, print_json, print_table
+
+if TYPE_CHECKING:
+    from holdfast_cli.data.loader import Loader
+
+EXAMPLES = """
+# A table saved by a spreadsheet, with the columns key, value and, if you like, ttl
+$ holdfast load fleet.csv
+
+# Show what would be stored, without a cluster
+$ holdfast load fleet.csv --dry-run
+
+# Copy a namespace exactly
+$ holdfast scan -n default -o json | holdfast load -n copy -
+
+# Other column names: the second column is the key, the fourth the value
+$ holdfast load export.csv --columns -,key,-,value --header
+"""
+
+ROWS_SHOWN: Final = 10
+AGAIN: Final = "Loading the file again is safe"
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "load", EXAMPLES)(load)
+
+
+def _separator(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    """The character that a user names. click calls it."""
+    if text is None or len(text) == 1:
+        return text
+    named = {name: sign for sign, name in SEPARATOR_NAMES.items()} | {"\\t": "\t"}
+    if text.lower() not in named:
+        raise click.BadParameter(f"{text!r} is neither one character nor one of {', '.join(named)}")
+    return named[text.lower()]
+
+
+def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
+    """The name of a text encoding that Python knows. click calls it."""
+    try:
+        return name if name is None else codecs.lookup(name).name
+    except LookupError:
+        raise click.BadParameter(
+            f"{name!r} is not known; names are such as cp1252, latin-1, utf-16-le"
+        ) from None
+
+
+def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None) -> tuple[str, ...] | None:
+    """The names of the columns in order. click calls it."""
+    return None if names is None else tuple(names.split(","))
+
+
+@click.argument("source", metavar="FILE", type=click.File("rb"))
+@click.option("--format", "form", type=click.Choice(FORMATS), help="Format of FILE. Default: found out.")
+@click.option(
+    "--separator", metavar="CHARACTER", callback=_separator,
+    help="Between the cells of a table: a character, or comma, semicolon, tab, pipe. Default: found out.",
+)  # fmt: skip
+@click.option(
+    "--header/--no-header", default=None, help="Whether a table has column names. Default: found out."
+)
+@click.option(
+    "--columns", metavar="NAME,...", callback=_columns,
+    help="What the columns of a table are, in order: key, value, ttl, ttl_ms, key_b64, value_b64, or - for"
+    " one that is not used.",
+)  # fmt: skip
+@click.option(
+    "--encoding", metavar="NAME", callback=_encoding,
+    help="Of a file that is neither UTF-8 nor has a byte-order mark, such as cp1252.",
+)  # fmt: skip
+@dry_run_option
+@client_options
+@click.pass_obj
+def load(
+    options: Options, source: BinaryIO, form: str | None, separator: str | None, header: bool | None,
+    columns: tuple[str, ...] | None, encoding: str | None, dry_run: bool, namespace: str,
+    session_file: Path | None,
+) -> None:  # fmt: skip
+    """Writes the keys in a JSON Lines or CSV file.
+
+    \b
+    FILE (-: stdin) has one key per row:
+    - a table with the columns key, value and ttl in any order. Without column names they are in this order.
+      The separator may be a comma, semicolon, tab or pipe.
+    - JSON objects with key, value and ttl, one per line or in an array. A value that is not a string is
+      stored as JSON. What `holdfast scan -o json` prints is copied exactly.
+
+    A ttl is a number of seconds or text such as 10m; a key without one does not expire. Binary data are in
+    key_b64 and value_b64. FILE may be compressed with gzip.
+
+    What can be read in two ways is refused before anything is written. Rows that fail later are reported by
+    line, and the others are loaded. Exit code: 4 if the outcome of any row is unknown, otherwise 3 if any was
+    refused, otherwise 1 if any could not be read.
+    """  # noqa: D301 click keeps the line breaks after \b
+    # Read without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
+    raw: BinaryIO = getattr(source, "raw", source)
+    remarks = Problems(note, shown=1)
+    try:
+        file = open_file(raw, Asked(form, separator, header, columns, encoding), remarks.add)
+        if dry_run:
+            _preview(options, file, remarks)
+            return
+    except KeyboardInterrupt:
+        raise InterruptedCommandError("interrupted: nothing was written") from None
+    except (FileError, TextFileError) as problem:
+        name = getattr(source, "name", "-")
+        raise CommandError(f"{name}: {problem}. Nothing was written") from None
+    _load(options, file, LoadProgress(raw, file.lines), remarks, namespace, session_file)
+
+
+def _load(
+    options: Options, file: OpenFile, progress: LoadProgress, remarks: Problems, namespace: str,
+    session_file: Path | None,
+) -> None:  # fmt: skip
+    """Writes the rows, and reports the result."""
+    problems = Problems(progress.report)
+    rows = loader.Loader(progress, problems)
+    stopped: Exception | None = None
+    began = time.monotonic()
+
+    async def work() -> None:
+        nonlocal stopped
+        with progress:
+            async with open_client(options, namespace, session_file) as client:
+                try:
+                    await rows.load(client, file, options)
+                except (loader.LoadStoppedError, TextFileError) as problem:
+                    stopped = problem
+
+    try:
+        run(work(), writes=True)
+    except InterruptedCommandError:
+        loaded = count_text(rows.counts["loaded"], "row")
+        raise InterruptedCommandError(f"interrupted: {loaded} loaded. {AGAIN}", EXIT_UNKNOWN) from None
+    took = time.monotonic() - began
+    remarks.finish()
+    problems.finish()
+    _note_repeats(rows.repeats)
+    _summarize(options, rows, took)
+    if stopped is not None:
+        raise CommandError(f"stopped: {stopped}. {AGAIN}", rows.exit_code() or EXIT_ERROR)
+    if rows.exit_code():
+        click.get_current_context().exit(rows.exit_code())
+
+
+def _summarize(options: Options, rows: Loader, took: float) -> None:
+    counts = rows.counts
+    if options.is_json:
+        totals = {outcome: counts[outcome] for outcome in ("loaded", "refused", "unknown", "bad")}
+        print_json({**totals, "seconds": round(took, 3), "evicted": rows.evicted})
+        return
+    rate = counts["loaded"] / took if took > 0 else 0
+    note(f"loaded {count_text(counts['loaded'], 'row')} in {took:.1f} s ({rate:,.0f}/s)")
+    for outcome, text in (("refused", "refused"), ("unknown", "with unknown outcome"), ("bad", "unreadable")):
+        if counts[outcome]:
+            note(f"  {counts[outcome]} {text}")
+    if rows.evicted:
+        note(
+            f"the cluster evicted {count_text(rows.evicted, 'key')} of this namespace meanwhile, because its"
+            " budget is full: see holdfast namespace list, and holdfast namespace set --budget"
+        )
+
+
+def _note_repeats(repeats: Repeats) -> None:
+    count, first, second = repeats.find()
+    if count:
+        rows = count_text(count, "row")
+        note(f"{rows} replaced by a later one with the same key, such as line {first} by line {second}")
+
+
+def _preview(options: Options, file: OpenFile, remarks: Problems) -> None:
+    """Checks the whole file, and shows the first rows as they would be stored."""
+    problems, repeats = Problems(note), Repeats()
+    first: list[Row] = []
+    bad = good = 0
+    for row in file.rows:
+        if isinstance(row, BadRow):
+            bad += 1
+            problems.add(row.line, row.cause, row.problem)
+            continue
+        good += 1
+        repeats.add(row.key, row.line)
+        if good <= ROWS_SHOWN:
+            first.append(row)
+    remarks.finish()
+    problems.finish()
+    _note_repeats(repeats)
+    if options.is_json:
+        rows = [
+            {**bytes_field("key", row.key), **bytes_field("value", row.value), "ttl_ms": row.ttl_ms}
+            for row in first
+        ]
+        print_json({"format": file.description, "readable": good, "bad": bad, "first": rows})
+    else:
+        print_table(("KEY", "VALUE", "TTL"), (_shown(row) for row in first))
+        note(f"{file.description}: {count_text(good, 'row')} readable, {bad} unreadable. Nothing was written")
+    if bad:
+        click.get_current_context().exit(EXIT_ERROR)
+
+
+def _shown(row: Row) -> tuple[str, str, str]:
+    value = bytes_text(row.value)
+    ttl = "never" if row.ttl_ms is None else f"{row.ttl_ms / 1000:g} s"
+    return bytes_text(row.key), value if len(value) <= 80 else value[:79] + "…", ttl

@@ -1,0 +1,144 @@
+"""Writes the rows of a file with many writes in flight, and counts their outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from typing import Final
+
+from holdfast._bulk.many import run_all
+from holdfast._session.call import WRITE, Answer
+from holdfast._shared.text_files import TextFileError
+from holdfast.client import Client
+from holdfast.errors import HoldfastError, Reason, SomeFailedError
+from holdfast.types import Outcome
+
+from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain
+from holdfast_cli.data.evictions import evicted_between, eviction_counters
+from holdfast_cli.files.background import Batch, batches
+from holdfast_cli.files.load_progress import LoadProgress
+from holdfast_cli.files.opening import OpenFile
+from holdfast_cli.files.problems import Problems
+from holdfast_cli.files.repeats import Repeats
+from holdfast_cli.files.rows import BadRow, Row
+
+BATCHES_IN_FLIGHT: Final = 2
+# The cluster, not the row, is the cause. After so many in a row, further rows would fail too.
+FAILURES_MAX: Final = 1000
+_OF_THE_CLUSTER: Final = {
+    Reason.NO_QUORUM,
+    Reason.NOT_LEADER,
+    Reason.DEADLINE,
+    Reason.STOPPED,
+    Reason.DISK_FULL,
+}
+
+
+class LoadStoppedError(Exception):
+    """No further row can be loaded."""
+
+
+class Loader:
+    """Writes rows and counts them by outcome: loaded, refused, unknown, bad (cannot be read).
+
+    evicted: the keys of the namespace that the cluster evicted meanwhile. None: not known.
+    """
+
+    def __init__(self, progress: LoadProgress, problems: Problems) -> None:
+        self.counts: Counter[str] = Counter()
+        self.repeats = Repeats()
+        self.evicted: int | None = None
+        self._progress = progress
+        self._problems = problems
+        self._failed_in_turn = 0
+
+    def __repr__(self) -> str:
+        return f"<Loader {dict(self.counts)}>"
+
+    async def load(self, client: Client, file: OpenFile, options: Options) -> None:
+        """Writes all rows, and counts what the cluster evicts meanwhile."""
+        before = await eviction_counters(options, client)
+        stopped: Exception | None = None
+        try:
+            await self._write_all(client, file)
+        except (LoadStoppedError, TextFileError) as problem:
+            stopped = problem
+        if before is not None and self.counts["loaded"]:
+            self.evicted = evicted_between(before, await eviction_counters(options, client))
+        if stopped is not None:
+            raise stopped
+
+    async def _write_all(self, client: Client, file: OpenFile) -> None:
+        """Of two rows with the same key, the later one takes effect last."""
+        running: deque[tuple[asyncio.Task[None], set[bytes]]] = deque()
+        unreadable: TextFileError | None = None
+        try:
+            try:
+                async for batch in batches(file):
+                    rows = self._readable(batch)
+                    while running and (
+                        len(running) == BATCHES_IN_FLIGHT
+                        or any(not keys.isdisjoint(rows) for _, keys in running)
+                    ):
+                        await running.popleft()[0]
+                    running.append((asyncio.create_task(self._write(client, list(rows.values()))), set(rows)))
+            except TextFileError as problem:
+                unreadable = problem
+            while running:
+                await running.popleft()[0]
+        finally:
+            for task, _ in running:
+                task.cancel()
+        if unreadable is not None:
+            raise unreadable
+
+    def _readable(self, batch: Batch) -> dict[bytes, Row]:
+        """The rows to write: the last one of each key."""
+        rows: dict[bytes, Row] = {}
+        for row in batch:
+            if isinstance(row, BadRow):
+                self.counts["bad"] += 1
+                self._problems.add(row.line, row.cause, row.problem)
+                continue
+            self.repeats.add(row.key, row.line)
+            if row.key in rows:
+                self.counts["loaded"] += 1  # as part of the later row
+            rows[row.key] = row
+        return rows
+
+    async def _write(self, client: Client, rows: list[Row]) -> None:
+        operations = [(row.key, (row.value, row.ttl_ms or 0)) for row in rows]
+        try:
+            await run_all(
+                client._backend, client.namespace, operations, WRITE, client.timeout_s, _no_result,
+                extend_deadline=True,
+            )  # fmt: skip
+            self.counts["loaded"] += len(rows)
+            self._failed_in_turn = 0
+        except SomeFailedError as problem:
+            for row, outcome in zip(rows, problem.outcomes, strict=True):
+                self._count(row, outcome)
+        self._progress.show(self.counts["loaded"])
+
+    def _count(self, row: Row, outcome: object) -> None:
+        if not isinstance(outcome, HoldfastError):
+            self.counts["loaded"] += 1
+            self._failed_in_turn = 0
+            return
+        self.counts["refused" if outcome.outcome is Outcome.REFUSED else "unknown"] += 1
+        self._problems.add(row.line, outcome.reason.name, explain(outcome))
+        self._failed_in_turn += outcome.reason in _OF_THE_CLUSTER
+        is_lasting = outcome.reason in (Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED)
+        if is_lasting or outcome.field == "namespace" or self._failed_in_turn >= FAILURES_MAX:
+            raise LoadStoppedError(explain(outcome))
+
+    def exit_code(self) -> int:
+        """The exit code of the most serious outcome."""
+        for outcome, code in (("unknown", EXIT_UNKNOWN), ("refused", EXIT_REFUSED), ("bad", EXIT_ERROR)):
+            if self.counts[outcome]:
+                return code
+        return 0
+
+
+def _no_result(_answer: Answer) -> None:
+    return None

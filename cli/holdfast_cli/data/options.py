@@ -1,0 +1,72 @@
+"""What several data commands share: the arguments for a value, its TTL and conditions, and hints."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, BinaryIO, TypeVar
+
+import click
+from holdfast.keys import VALUE_BYTES_MAX
+
+from holdfast_cli.commands import CommandError, note
+from holdfast_cli.output import bytes_text, parse_bytes
+from holdfast_cli.parameters import TTL_MS
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+TTL = click.option(
+    "--ttl", "ttl_ms", type=TTL_MS, help="Time to live, such as 30s, 1h30m, 7d. Default: never expires."
+)
+IF_REVISION = click.option(
+    "--if-revision", type=click.IntRange(min=0), help="Only if the key has this revision."
+)
+PREVIOUS = click.option("--previous", is_flag=True, help="Also print the previous value.")
+
+
+def value_arguments(function: Function) -> Function:
+    """VALUE or --file."""
+    function = click.option(
+        "--file", "file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True),
+        help="Read the value from a file (-: stdin). It is stored exactly, byte for byte.",
+    )(function)  # fmt: skip
+    return click.argument("value", required=False)(function)
+
+
+def value_of(value: str | None, file: Path | None) -> bytes:
+    """The value from VALUE or --file. Raises click.UsageError."""
+    if value is None and file is None:
+        raise click.UsageError("give a VALUE, or a file with --file FILE (--file -: stdin)")
+    if value is not None and file is not None:
+        raise click.UsageError("give either VALUE or --file")
+    if value is not None:
+        if value == "-":
+            note("the value is the text -; to store what stdin has, write --file -")
+        return parse_bytes(value)
+    if str(file) == "-":
+        return _read(sys.stdin.buffer, "stdin")
+    assert file is not None
+    try:
+        with file.open("rb") as opened:
+            return _read(opened, str(file))
+    except OSError as problem:
+        raise CommandError(f"cannot read {file}: {problem.strerror}") from None
+
+
+def _read(source: BinaryIO, name: str) -> bytes:
+    value = source.read(VALUE_BYTES_MAX + 1)
+    if len(value) > VALUE_BYTES_MAX:
+        raise click.UsageError(f"{name} has more than {VALUE_BYTES_MAX} bytes, the limit of a value")
+    return value
+
+
+def note_previous(previous: bytes | None) -> None:
+    """Prints the value that a write replaced."""
+    note("previous: " + (bytes_text(previous) if previous is not None else "none"))
+
+
+def note_pattern(prefix: str) -> None:
+    """Explains why a prefix such as `device/*`, which is no pattern, finds nothing."""
+    if prefix.endswith("*"):
+        note(f"{prefix} is a prefix, not a pattern: leave out the * to find the keys that start with it")

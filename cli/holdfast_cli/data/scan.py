@@ -1,0 +1,130 @@
+"""`holdfast scan`: lists or counts the keys of a range."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.commands import Options, note, verb
+from holdfast_cli.data.client import (
+    Freshness,
+    ask_cluster,
+    client_options,
+    freshness_options,
+    parse_freshness,
+)
+from holdfast_cli.data.options import note_pattern
+from holdfast_cli.output import (
+    bytes_field,
+    bytes_text,
+    count_text,
+    json_line,
+    parse_bytes,
+    print_json,
+    served_fields,
+)
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+    from holdfast.types import Item, Page
+
+EXAMPLES = """
+# List all keys of a device
+$ holdfast scan device/17/
+
+# List the first ten keys without their values
+$ holdfast scan --limit 10 --keys-only
+
+# Count keys
+$ holdfast scan device/ --count
+
+# Copy a namespace, with binary keys and times to live
+$ holdfast scan -n old -o json | holdfast load -n new -
+"""
+
+PAGE_KEYS = 1000
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "scan", EXAMPLES)(scan)
+
+
+@click.argument("prefix", default="")
+@click.option("--start", help="Instead of PREFIX: list keys from this one on ...")
+@click.option("--end", help="... up to this one, which is left out.")
+@click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys. Default: all.")
+@click.option("--keys-only", is_flag=True, help="Do not print values.")
+@click.option("--count", "count_only", is_flag=True, help="Only print the number of keys.")
+@freshness_options
+@client_options
+@click.pass_obj
+def scan(
+    options: Options, prefix: str, start: str | None, end: str | None, limit: int | None, keys_only: bool,
+    count_only: bool, level: str | None, bound_ms: int | None, or_linearizable: bool, namespace: str,
+    session_file: Path | None,
+) -> None:  # fmt: skip
+    """Lists keys in order, with their values.
+
+    Each line is a key, a TAB and its value, or with -o json one object. PREFIX defaults to all keys. Keys and
+    values with line breaks, TABs or other characters that cannot be printed are shown as base64:...
+
+    Keys are read in pages of up to 1000. Each page is a consistent snapshot, all pages together are not. In a
+    hashed namespace units are ordered by their hash, and keys are ordered within their unit.
+    """
+    if prefix and (start is not None or end is not None):
+        raise click.UsageError("give either PREFIX or --start and --end")
+    fresh = parse_freshness(level, bound_ms, or_linearizable)
+    bounds: dict[str, Any] = {"prefix": parse_bytes(prefix)}
+    if not prefix:
+        bounds = {name: parse_bytes(text or "") or None for name, text in (("start", start), ("end", end))}
+    line = _json_line if options.is_json else _text_line
+
+    async def print_keys(client: Client) -> int:
+        found = 0
+        async for page in pages(client, bounds, limit, keys_only or count_only, fresh):
+            found += len(page.items)
+            if page.items and not count_only:
+                click.echo("\n".join(line(item, page, keys_only) for item in page.items))
+        return found
+
+    found = ask_cluster(options, namespace, session_file, print_keys)
+    if not count_only:
+        note(count_text(found, "key"))
+    elif options.is_json:
+        print_json({"count": found})
+    else:
+        click.echo(str(found))
+    if not found:
+        note_pattern(prefix)
+
+
+async def pages(
+    client: Client, bounds: dict[str, Any], limit: int | None, keys_only: bool, fresh: Freshness
+) -> AsyncIterator[Page]:
+    """Reads a range page by page, up to `limit` keys."""
+    cursor, left = b"", limit
+    while left is None or left > 0:
+        page = await client.scan_page(
+            **bounds, limit=min(PAGE_KEYS, left or PAGE_KEYS), from_=cursor, keys_only=keys_only,
+            **fresh.arguments(),
+        )  # fmt: skip
+        yield page
+        if left is not None:
+            left -= len(page.items)
+        if not page.next:
+            return
+        cursor = page.next
+
+
+def _json_line(item: Item, page: Page, keys_only: bool) -> str:
+    value = {} if keys_only else bytes_field("value", item.value)
+    fields = {**bytes_field("key", item.key), **value, "revision": item.revision, "ttl_ms": item.ttl_ms}
+    return json_line({**fields, **served_fields(page.served)})
+
+
+def _text_line(item: Item, _page: Page, keys_only: bool) -> str:
+    return bytes_text(item.key) if keys_only else f"{bytes_text(item.key)}\t{bytes_text(item.value)}"

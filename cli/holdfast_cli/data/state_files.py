@@ -1,0 +1,78 @@
+"""Files in which a command leaves its state for the next one: a session, or the position of a watch.
+
+A file is replaced as a whole, so it is never half written. Commands that change the same file at the same
+time do so one after another (`exclusively`).
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from holdfast_cli.commands import CommandError
+
+BYTES_MAX = 16 << 20
+
+
+class StateFile(click.Path):
+    """The path of such a file. An empty one is refused."""
+
+    def __init__(self) -> None:
+        super().__init__(path_type=Path, dir_okay=False)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Called by click."""
+        if value == "":
+            self.fail("it is empty: is a shell variable not set?", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+def read_state(file: Path) -> bytes | None:
+    """The content of a file. None: there is no file yet. Raises CommandError."""
+    try:
+        with file.open("rb") as opened:
+            content = opened.read(BYTES_MAX + 1)
+    except FileNotFoundError:
+        if not file.parent.is_dir():  # before the command does anything, not when it stores its state
+            raise CommandError(f"cannot write {file}: there is no folder {file.parent}") from None
+        return None
+    except OSError as problem:
+        raise CommandError(f"cannot read {file}: {problem.strerror}") from None
+    if len(content) > BYTES_MAX:
+        raise CommandError(f"{file} is not a file that holdfast wrote: it has more than {BYTES_MAX} bytes")
+    return content
+
+
+def write_state(file: Path, content: bytes) -> None:
+    """Replaces the content of a file. Raises CommandError."""
+    new = file.with_name(f"{file.name}.{os.getpid()}.new")
+    try:
+        new.write_bytes(content)
+        new.replace(file)
+    except OSError as problem:
+        with suppress(OSError):
+            new.unlink()
+        raise CommandError(f"cannot write {file}: {problem.strerror}") from None
+
+
+@contextmanager
+def exclusively(file: Path) -> Iterator[None]:
+    """Lets other commands that change files in the same folder wait. On Windows they do not."""
+    if sys.platform == "win32":
+        yield
+        return
+    from fcntl import LOCK_EX, flock
+
+    folder = os.open(file.parent, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # some network file systems cannot lock
+            flock(folder, LOCK_EX)
+        yield
+    finally:
+        os.close(folder)

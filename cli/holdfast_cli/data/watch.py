@@ -1,0 +1,222 @@
+"""`holdfast watch`: prints changes as they happen, and can resume where an earlier watch ended."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Event, Mark, MarkKind, WatchPoint
+
+from holdfast_cli.commands import (
+    CommandError,
+    InterruptedCommandError,
+    Options,
+    cluster_options,
+    namespace_option,
+    note,
+    run,
+    verb,
+)
+from holdfast_cli.data.client import open_client
+from holdfast_cli.data.options import note_pattern
+from holdfast_cli.data.state_files import StateFile, read_state, write_state
+from holdfast_cli.lazy import asyncio
+from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json_line
+
+if TYPE_CHECKING:
+    from holdfast.watch import Watch
+
+EXAMPLES = """
+# Print all changes of a device until Ctrl-C
+$ holdfast watch device/17/
+
+# Print the current keys first, then the changes; as JSON, one object per line
+$ holdfast watch device/17/ --snapshot -o json
+
+# Resume where the last watch with this file ended
+$ holdfast watch device/ --resume ./watch-point
+"""
+
+SAVE_INTERVAL_S = 1.0
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "watch", EXAMPLES)(watch)
+
+
+@click.argument("prefix", default="")
+@click.option("--start", help="Instead of PREFIX: watch keys from this one on ...")
+@click.option("--end", help="... up to this one, which is left out.")
+@click.option("--snapshot", is_flag=True, help="Print the current keys first.")
+@click.option(
+    "--previous", is_flag=True, help="Also print the value before each change, if it is still known."
+)
+@click.option("--keys-only", is_flag=True, help="Do not print values.")
+@click.option("--count", type=click.IntRange(min=1), help="Exit after this many events.")
+@click.option(
+    "--resume", "resume_file", type=StateFile(),
+    help="Store the position in this file. A later watch of the same keys with this file resumes there.",
+)  # fmt: skip
+@namespace_option
+@cluster_options
+@click.pass_obj
+def watch(
+    options: Options, prefix: str, start: str | None, end: str | None, snapshot: bool, previous: bool,
+    keys_only: bool, count: int | None, resume_file: Path | None, namespace: str,
+) -> None:  # fmt: skip
+    """Prints changes to keys as they happen.
+
+    Each line is the event, the revision, the key and the value. Events: PUT, DELETED, EXPIRED, EVICTED,
+    TOUCHED, and SNAPSHOT for a current key. PREFIX defaults to all keys.
+
+    Events are in order within a shard, not across shards. In a hashed namespace the watch covers all shards
+    unless PREFIX lies within one unit.
+    """
+    if prefix and (start is not None or end is not None):
+        raise click.UsageError("give either PREFIX or --start and --end")
+    bounds = {"prefix": parse_bytes(prefix)} if start is None and end is None else {}
+    bounds |= {name: parse_bytes(text) for name, text in (("start", start), ("end", end)) if text is not None}
+    note_pattern(prefix)
+    of = " ".join(f"{name} {bytes_text(bound)}" for name, bound in bounds.items() if bound) or "all keys"
+    keys = f"{of} in {namespace}"
+    points = read_points(resume_file, keys) if resume_file is not None else ()
+
+    async def work() -> None:
+        async with (
+            open_client(options, namespace) as client,
+            client.watch(
+                **bounds, from_=points, or_snapshot=snapshot, with_previous=previous, keys_only=keys_only
+            ) as changes,
+        ):
+            note(f"watching {bytes_text(parse_bytes(prefix)) if prefix else 'all keys'} ...")
+            async with _saving_position(changes, resume_file, keys):
+                await _print_changes(options, changes, previous, count)
+
+    with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
+        run(work())
+
+
+async def _print_changes(options: Options, changes: Watch, with_previous: bool, count: int | None) -> None:
+    seen = 0
+    try:
+        async for change in changes:
+            _print_change(options, change, with_previous)
+            seen += isinstance(change, Event)
+            if count is not None and seen >= count:
+                return
+    except HoldfastError as problem:
+        if problem.reason is Reason.COMPACTED:
+            note("the changes since then are no longer stored: --snapshot prints the current keys instead")
+        raise
+
+
+@asynccontextmanager
+async def _saving_position(changes: Watch, file: Path | None, keys: str) -> AsyncIterator[None]:
+    """Stores the position at the end, and every SAVE_INTERVAL_S in case the process is killed."""
+    if file is None:
+        yield
+        return
+
+    async def save() -> None:
+        saved: tuple[WatchPoint, ...] = ()
+        while True:
+            if changes.points != saved:
+                saved = changes.points
+                with suppress(CommandError):  # the last attempt, at the end, reports it
+                    write_points(file, saved, keys)
+            await asyncio.sleep(SAVE_INTERVAL_S)
+
+    saving = asyncio.create_task(save())
+    try:
+        yield
+    finally:
+        saving.cancel()
+        write_points(file, changes.points, keys)
+
+
+def _print_change(options: Options, change: Event | Mark, with_previous: bool) -> None:
+    if isinstance(change, Mark):
+        if options.is_json:
+            print_json_line(
+                {
+                    "mark": change.kind.name,
+                    **bytes_field("start", change.start),
+                    **bytes_field("end", change.end),
+                }
+            )
+        elif change.kind is MarkKind.CAUGHT_UP:
+            note("end of the snapshot; changes follow")
+        return
+    if options.is_json:
+        fields: dict[str, Any] = {"event": change.kind.name, **bytes_field("key", change.key)}
+        if change.value is not None:
+            fields |= bytes_field("value", change.value)
+        if with_previous:
+            fields |= bytes_field("previous", change.previous)
+        print_json_line({**fields, "revision": change.revision, "deadline_ms": change.deadline_ms or None})
+        return
+    cells = [change.kind.name.ljust(8), str(change.revision), bytes_text(change.key)]
+    if change.value is not None:
+        cells.append(bytes_text(change.value))
+    if with_previous:
+        cells.append(
+            "previous: " + (bytes_text(change.previous) if change.previous is not None else "not known")
+        )
+    click.echo("\t".join(cells))
+
+
+def read_points(file: Path, keys: str) -> tuple[WatchPoint, ...]:
+    """Reads the position of an earlier watch of the same keys. Empty if there is no file. Raises
+    CommandError.
+    """
+    content = read_state(file)
+    if content is None:
+        return ()
+    try:
+        document = json.loads(content)
+        watched = document.get("keys", keys)  # absent in older files
+        points = tuple(
+            WatchPoint(
+                int(p["group"]),
+                int(p["revision"]),
+                bytes.fromhex(p["start"]),
+                bytes.fromhex(p["end"]),
+                str(p.get("cluster", "")),  # absent in older files
+                int(p.get("incarnation", 0)),
+            )
+            for p in document["points"]
+        )
+    except (AttributeError, KeyError, TypeError, ValueError) as problem:
+        raise CommandError(
+            f"{file} is not a position of a watch ({problem}); delete it to watch from now on"
+        ) from None
+    if watched != keys:
+        raise CommandError(
+            f"{file} is the position of a watch of other keys ({watched}, not {keys}): use another file"
+        )
+    return points
+
+
+def write_points(file: Path, points: Iterable[WatchPoint], keys: str) -> None:
+    """Stores the position of a watch of `keys`. Raises CommandError."""
+    document = {
+        "keys": keys,
+        "points": [
+            {
+                "group": p.group,
+                "revision": p.revision,
+                "start": p.start.hex(),
+                "end": p.end.hex(),
+                "cluster": p.cluster_id,
+                "incarnation": p.incarnation,
+            }
+            for p in points
+        ],
+    }
+    write_state(file, json.dumps(document).encode() + b"\n")

@@ -1,0 +1,366 @@
+"""`holdfast device ...`: shows and changes device documents."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+from holdfast._shared.documents import patches
+from holdfast.errors import ConditionFailedError
+
+from holdfast_cli.access.calls import Fields, ask, print_rows, time_text
+from holdfast_cli.commands import (
+    CommandError,
+    Function,
+    Options,
+    cluster_options,
+    namespace_option,
+    note,
+    noun,
+    verb,
+)
+from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.devices import assignments, changes
+from holdfast_cli.output import count_text, print_json, print_json_line, print_table
+from holdfast_cli.parameters import LABEL, SECONDS
+
+if TYPE_CHECKING:
+    from holdfast.devices import Device, Devices
+
+T = TypeVar("T")
+
+CELL_CHARS_MAX = 60
+ROWS_DEFAULT = 100
+_SECTIONS = ("desired", "reported", "labels")
+_FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
+
+EXAMPLES = """
+# Once: a namespace that never evicts
+$ holdfast namespace create fleet --hashed --noevict
+
+# Change a setting, and see whether the device has taken it
+$ holdfast device set lamp-17 brightness=80 -n fleet
+$ holdfast device show lamp-17 -n fleet
+"""
+_EXAMPLES = {
+    "show": "# Each field, desired and reported\n$ holdfast device show lamp-17 -n fleet",
+    "set": "# Two settings and a label\n"
+    "$ holdfast device set lamp-17 mode=eco net/mtu=1400 --label site=oslo -n fleet",
+    "unset": "# Delete a setting\n$ holdfast device unset lamp-17 net/mtu -n fleet",
+    "sync": "# Report as the device would, and get its settings\n"
+    "$ holdfast device sync lamp-17 mode=eco -n fleet",
+    "list": "# Who lacks a setting\n$ holdfast device list --differs --label site=oslo -n fleet",
+    "history": "# Changes of settings\n$ holdfast device history lamp-17 --section desired -n fleet",
+    "delete": "# Forget a device\n$ holdfast device delete lamp-17 -n fleet",
+    "schema": "# Refuse bad settings from now on\n$ holdfast device schema --file lamp.schema.json -n fleet",
+}
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "device", "Shows and changes the documents of devices.", EXAMPLES)
+    for function in (show, set_fields, unset, sync, list_devices, history, delete, schema):
+        name = function.__name__.partition("_")[0]
+        verb(group, name, _EXAMPLES[name])(function)
+
+
+def _in_namespace(function: Any) -> Any:
+    return cluster_options(namespace_option(click.pass_obj(function)))
+
+
+def _not_a_setting(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:
+    if "=" in name.rstrip("="):
+        raise click.BadParameter(f"{name!r} looks like a setting: name the device first")
+    return name
+
+
+def _patch_options(function: Function) -> Function:
+    function = click.option("--replace", is_flag=True, help="Delete the other fields of each given section.")(
+        function
+    )
+    function = click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")(
+        function
+    )
+    return click.argument("device", callback=_not_a_setting)(
+        click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)(function)
+    )
+
+
+_if_revision = click.option(
+    "--if-revision", type=click.IntRange(0, 2**63 - 1), help="Only if the section still has this revision."
+)
+
+
+def _ask(
+    options: Options, namespace: str, call: Callable[[Devices], Awaitable[T]], *, writes: bool = False
+) -> T:
+    return ask_cluster(options, namespace, None, lambda client: call(client.devices), writes=writes)
+
+
+def _existing(found: T | None, device: str, namespace: str) -> T:
+    if not found:
+        raise CommandError(f"namespace {namespace} has no device {device!r}")
+    return found
+
+
+def _cut(text: str) -> str:
+    return patches.printable(text[:CELL_CHARS_MAX] + "..." * (len(text) > CELL_CHARS_MAX))
+
+
+def _cell(value: Any) -> str:
+    return "" if value is None else _cut(patches.dumps(value))
+
+
+def _labels(device: Device) -> str:
+    return patches.printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
+
+
+def _fields(device: Device) -> Fields:
+    sections = {name: getattr(device, name) for name in _SECTIONS}
+    return {
+        "device": device.name, **sections, "delta": device.delta,
+        "revisions": {name: section.revision for name, section in sections.items()},
+        "created_ms": device.created_ms, "heard_ms": device.heard_ms,
+    }  # fmt: skip
+
+
+def _done(options: Options, device: str, revision: int, patch: object) -> None:
+    if options.is_json:
+        print_json({"device": device, "revision": revision})
+    else:
+        click.echo(f"revision {revision}: {_cell(patch)}")
+
+
+@click.argument("device")
+@_in_namespace
+def show(options: Options, device: str, namespace: str) -> None:
+    """Shows a device's settings beside what it has reported.
+
+    REVISION and TIME are those of the desired value, if there is one. Exit code 1: there is no such device.
+    """
+    found = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
+    if options.is_json:
+        stamps = {n: {path: at._asdict() for path, at in getattr(found, n).stamps.items()} for n in _SECTIONS}
+        print_json({**_fields(found), "point": found.desired.point, "stamps": stamps})
+        return
+    click.echo(f"last heard: {time_text(found.heard_ms or 0) or 'never'}\nlabels: {_labels(found) or '-'}")
+    click.echo("revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in _SECTIONS))
+    desired, reported, delta = map(patches.fields, (found.desired, found.reported, found.delta))
+    known, rows = found.reported.stamps | found.desired.stamps, []
+    for path in sorted(desired | reported):
+        revision, time_ms = known[patches.pointer(path)]
+        values = _cell(desired.get(path)), _cell(reported.get(path))
+        rows.append((patches.where(path), *values, path in delta, revision, time_text(time_ms)))
+    print_table(("FIELD", "DESIRED", "REPORTED", "DIFFERS", "REVISION", "TIME"), rows)
+    if any(len(patches.dumps(value)) > CELL_CHARS_MAX for value in (*desired.values(), *reported.values())):
+        note("long values are cut: -o json shows them whole")
+
+
+@_patch_options
+@click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
+@_if_revision
+@_in_namespace
+def set_fields(
+    options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
+    labels: tuple[tuple[str, str], ...], if_revision: int | None, namespace: str,
+) -> None:  # fmt: skip
+    """Changes desired settings and labels, all or none.
+
+    PATH is a name, or names with / between them. VALUE is JSON, or else text: 30 is a number, and '"30"' is
+    text. One JSON object may stand for all of them.
+    """
+    patch = assignments.patch_of(words, file, "desired")
+    if patch is None and not labels:
+        raise click.UsageError("give PATH=VALUE, --file or --label")
+    given: Fields = {
+        "labels": assignments.labels_of(labels) or None,
+        "replace": replace,
+        "if_revision": if_revision,
+    }
+    revision = _ask(options, namespace, lambda devices: devices.update(device, patch, **given), writes=True)
+    _done(options, device, revision, dict(labels) if patch is None else patch)
+
+
+@click.argument("device")
+@click.argument("paths", metavar="[PATH]...", nargs=-1)
+@click.option("--label", "labels", metavar="NAME", multiple=True, help="Delete a label. May be repeated.")
+@_if_revision
+@_in_namespace
+def unset(
+    options: Options,
+    device: str,
+    paths: tuple[str, ...],
+    labels: tuple[str, ...],
+    if_revision: int | None,
+    namespace: str,
+) -> None:
+    """Deletes desired settings and labels."""
+    if not paths and not labels:
+        raise click.UsageError("give a PATH or --label")
+    wanted: Fields = {"desired": {*map(assignments.path_of, paths)}, "labels": {(name,) for name in labels}}
+
+    async def work(devices: Devices, attempts: int = 10) -> tuple[int, Fields]:
+        found = _existing(await devices.get(device), device, namespace)
+        given: Fields = {name: _deleting(getattr(found, name), each) for name, each in wanted.items() if each}
+        seen = max(getattr(found, name).revision for name in given)
+        try:
+            return await devices.update(
+                device, **given, if_revision=seen if if_revision is None else if_revision
+            ), given
+        except ConditionFailedError:
+            if if_revision is not None or not attempts:
+                raise
+            return await work(devices, attempts - 1)
+
+    _done(options, device, *_ask(options, namespace, work, writes=True))
+
+
+def _deleting(values: patches.Json, paths: set[Any]) -> patches.Json:
+    """The patch. It leaves out missing paths, because it would create the objects above them."""
+    present = {path[:depth] for path in patches.fields(values) for depth in range(1, len(path) + 1)}
+    patch: patches.Json = {}
+    for path in sorted(paths):
+        if path not in present:
+            note(f"{patches.where(path)} is not set")
+        elif not any(path[:depth] in paths for depth in range(len(path))):
+            patches.put(patch, path, None)
+    return patch
+
+
+@_patch_options
+@click.option("--since", metavar="POINT", help="The point of the sync before. Default: get all settings.")
+@_in_namespace
+def sync(
+    options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
+    since: str | None, namespace: str,
+) -> None:  # fmt: skip
+    """Acts as the device: reports, and prints what it has missed.
+
+    The report is written as for `set`. The device counts as heard.
+    """
+    report = assignments.patch_of(words, file, "reported")
+    found = _ask(
+        options, namespace, lambda devices: devices.sync(device, since, report, replace=replace), writes=True
+    )
+    print_json(
+        {"patch": found.patch, "point": found.point, "full": found.full} if options.is_json else found.patch
+    )
+    if not options.is_json:
+        note(f"{'all settings' if found.full else 'changes only'}; next time: --since {found.point}")
+
+
+@click.option("--prefix", default="", help="Only names that start with this.")
+@click.option("--label", "labels", type=LABEL, multiple=True, help="Only with this label. May be repeated.")
+@click.option("--differs", is_flag=True, help="Only those that have not reported all desired values.")
+@click.option("--silent-for", type=SECONDS, help="Only those not heard for so long, such as 10m.")
+@click.option(
+    "--limit", type=click.IntRange(min=1), help="At most so many. Default: 100 in a table, else all."
+)
+@click.option("--count", is_flag=True, help="Print only their number.")
+@_in_namespace
+def list_devices(
+    options: Options, prefix: str, labels: tuple[tuple[str, str], ...], differs: bool,
+    silent_for: float | None, limit: int | None, count: bool, namespace: str,
+) -> None:  # fmt: skip
+    """Lists devices. With -o json: one document a line."""
+    assignments.labels_of(labels)
+    is_table, rows = not (count or options.is_json), []
+
+    async def work(devices: Devices) -> int:
+        seen = 0
+        async for each in devices.list(
+            prefix, labels=dict(labels), differs=differs, silent_for=silent_for or 0
+        ):
+            if seen == (limit or (ROWS_DEFAULT if is_table else None)):
+                note(f"there are more than {count_text(seen, 'device')}: raise --limit")
+                break
+            seen += 1
+            if is_table:
+                delta = ",".join(map(patches.where, patches.fields(each.delta)))
+                rows.append(
+                    (
+                        patches.printable(each.name),
+                        time_text(each.heard_ms or 0),
+                        _cut(delta),
+                        _cut(_labels(each)),
+                    )
+                )
+            elif not count:
+                print_json_line(_fields(each))
+        return seen
+
+    total = _ask(options, namespace, work)
+    if is_table:
+        print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS"), sorted(rows))
+    elif count:
+        print_json({"count": total} if options.is_json else total)
+
+
+@click.argument("device")
+@click.option("--section", type=click.Choice(_SECTIONS), help="Only this one.")
+@click.option("--limit", type=click.IntRange(min=1), default=50, help="Number of rows. Default: 50.")
+@_in_namespace
+def history(options: Options, device: str, section: str | None, limit: int, namespace: str) -> None:
+    """Shows who changed which field, when, and from what to what.
+
+    It reaches back 1000 writes or 1 MiB of the document, within the latest 32 MiB of its shard. Of older
+    changes it shows those that still stand, with FROM as ?. Users, and the time when a document was
+    deleted, are kept after `holdfast auth namespace NAME --authors`.
+    """
+    current = _ask(options, namespace, lambda devices: devices.get(device))
+    kept = ask(options, "History", key={"namespace": namespace, "key_text": device}, limit=1000)
+    _existing(current or kept["changes"], device, namespace)
+    first = min((each["event"]["revision"] for each in kept["changes"]), default=2**63)
+    found = [*changes.of_history(device, kept), *(changes.of_stamps(current, first - 1) if current else ())]
+    found = [row for row in found if section in (None, row["section"])]
+
+    def cells(row: Fields) -> list[Any]:
+        field, before = row["section"] + patches.printable(row["path"]), _cell(row.get("previous"))
+        when = row["revision"], time_text(row["time_ms"] or 0), row.get("author")
+        return [(*when, field, before if "previous" in row else "?", _cell(row["value"]))]
+
+    print_rows(options, found[:limit], ("REVISION", "TIME", "USER", "FIELD", "FROM", "TO"), cells)
+    if len(found) > limit:
+        note("there are older changes: raise --limit")
+
+
+@click.argument("device")
+@_if_revision
+@_in_namespace
+def delete(options: Options, device: str, if_revision: int | None, namespace: str) -> None:
+    """Deletes a device's document.
+
+    A device that still has its right makes an empty one at its next sync, and drops its settings. Exit code
+    1: there is no such device.
+    """
+    found = _ask(
+        options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
+    )
+    _existing(found, device, namespace)
+    if options.is_json:
+        print_json({"device": device, "deleted": True})
+    else:
+        note(f"device {device!r} is deleted")
+
+
+@click.option("--file", type=_FILE, help="Set the schema in this file; -: stdin.")
+@click.option("--remove", is_flag=True, help="Accept all settings again.")
+@_in_namespace
+def schema(options: Options, file: Path | None, remove: bool, namespace: str) -> None:
+    """Prints or sets the JSON Schema for desired settings.
+
+    Documents that exist are checked at their next change.
+    """
+    if file is not None and remove:
+        raise click.UsageError("give --file or --remove, not both")
+    if file is None and not remove:
+        print_json(_ask(options, namespace, lambda devices: devices.get_schema()))
+        return
+    rules = None if file is None else assignments.of_file(file, "schema")
+    _ask(options, namespace, lambda devices: devices.set_schema(rules), writes=True)
+    if options.is_json:
+        print_json(rules)
+    else:
+        note(f"the schema of {namespace} is {'removed' if remove else 'set'}")

@@ -1,0 +1,91 @@
+"""Reads rows in a thread, so that a slow pipe blocks neither the connection to the cluster nor Ctrl-C."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from typing import Final
+
+from holdfast_cli.files.opening import OpenFile
+from holdfast_cli.files.rows import BadRow, Row
+
+BATCH_ROWS: Final = 1024
+BATCH_BYTES: Final = 4 << 20
+_AHEAD: Final = 2  # batches that are read before the first of them is taken
+_POLL_S: Final = 0.2
+
+Batch = list[Row | BadRow]
+
+
+class _AbandonedError(Exception):
+    """Nobody takes the rows any more."""
+
+
+async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:
+    """Yields the rows in batches. A batch ends where reading on might block, so rows never wait for others.
+
+    Raises what reading raises, after the rows before it. Once closed, it reads no more: in `holdfast shell`,
+    further input belongs to the prompt.
+    """
+    loop = asyncio.get_running_loop()
+    ready: asyncio.Queue[Batch | BaseException | None] = asyncio.Queue()
+    places = threading.Semaphore(_AHEAD)
+    closed = threading.Event()
+
+    def put(item: Batch | BaseException | None) -> None:
+        with suppress(RuntimeError):  # the loop was closed by Ctrl-C
+            loop.call_soon_threadsafe(ready.put_nowait, item)
+
+    # A daemon: it may be blocked in a read when the command ends.
+    threading.Thread(
+        target=_read, args=(file, put, places, closed), name="holdfast load: reader", daemon=True
+    ).start()
+    try:
+        while (item := await ready.get()) is not None:
+            if isinstance(item, BaseException):
+                raise item
+            yield item
+            places.release()
+    finally:
+        closed.set()
+        places.release()
+
+
+def _read(
+    file: OpenFile,
+    put: Callable[[Batch | BaseException | None], None],
+    places: threading.Semaphore,
+    closed: threading.Event,
+) -> None:
+    batch: Batch = []
+    size = 0
+
+    def flush() -> None:
+        nonlocal batch, size
+        if batch:
+            if not closed.is_set():
+                places.acquire()
+            put(batch)
+            batch, size = [], 0
+
+    def wait_for_input() -> None:
+        flush()
+        while not closed.is_set() and not file.lines.has_more(_POLL_S):
+            pass
+        if closed.is_set():
+            raise _AbandonedError
+
+    file.lines.call_before_read(wait_for_input)
+    try:
+        for row in file.rows:
+            batch.append(row)
+            size += len(row[2])
+            if len(batch) == BATCH_ROWS or size > BATCH_BYTES:
+                flush()
+        flush()
+        put(None)
+    except Exception as problem:  # noqa: BLE001 raised again where the rows are taken
+        flush()
+        put(problem)

@@ -1,0 +1,130 @@
+"""Recognises what etcd and Consul export as JSON, and gives its rows the fields of `holdfast scan -o json`.
+
+Both write values in base64 under the name `value`, so their rows must never be read as ours. An export is
+recognised by the names and the order of its first fields, and its values are base64 without exception.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.text_files import LINE_CHARACTERS_MAX
+
+from holdfast_cli.files.json_rows import Found
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.rows import BadRow, Remark, decode_base64
+
+_ETCD_HEAD: Final = re.compile(r'\{\s*"header"\s*:\s*\{[^{}]*\}\s*(?:,\s*"kvs"\s*:\s*\[|\})')
+_ETCD_END: Final = re.compile(r'\]\s*(?:,\s*"(?:more|count)"\s*:\s*"?\w+"?\s*)*\}')
+_VALUE: Final = re.compile(r'"value"\s*:\s*"([^"]*)"', re.IGNORECASE)
+_STRING: Final = r'"(?:[^"\\]|\\.)*"'
+
+
+class Export(NamedTuple):
+    """How to read the export of another product.
+
+    Attributes:
+        name: for people.
+        begins: matches the beginning of such a file.
+        fields: a row's fields as `holdfast scan -o json` names them; None: this is no row of the export.
+        pieces: brings the text into the form of an array.
+    """
+
+    name: str
+    begins: re.Pattern[str]
+    fields: Callable[[dict[str, Any]], dict[str, Any] | None]
+    pieces: Callable[[Iterable[str]], Iterable[str]] = iter
+
+    def rows(self, found: Iterable[Found], remark: Remark) -> Iterator[Found]:
+        """Renames the fields of the values of an array."""
+        for item in found:
+            if isinstance(item, BadRow):
+                yield item
+                continue
+            line, value = item
+            fields = self.fields(value) if isinstance(value, dict) else None
+            if fields is None:
+                text = f"this is no row of {self.name}: {str(value)[:80]}"
+                yield BadRow(line, text, f"no row of {self.name}")
+                continue
+            if "lease" in value:
+                remark(
+                    line, "the key has a lease in etcd",
+                    "the key has a lease, whose time the export does not tell: it is stored without a TTL",
+                )  # fmt: skip
+            yield line, fields
+
+
+def recognise(text: str) -> Export | None:
+    """The product whose export begins like this, if any."""
+    export = next((export for export in _EXPORTS if export.begins.match(text)), None)
+    return export if export is not None and all(map(_is_base64, _VALUE.findall(text))) else None
+
+
+def _is_base64(text: str) -> bool:
+    try:
+        decode_base64(text, "value")
+    except RowError:
+        return False
+    return True
+
+
+def _etcd_fields(row: dict[str, Any]) -> dict[str, Any] | None:
+    """The API of etcd leaves out empty values."""
+    if not {"key", "mod_revision"} <= row.keys():
+        return None
+    return {"key_b64": row["key"], "value_b64": row.get("value", ""), "revision": row["mod_revision"]}
+
+
+def _consul_fields(row: dict[str, Any]) -> dict[str, Any] | None:
+    """`consul kv export` and the HTTP API use other capitals. The API writes null for an empty value."""
+    row = {name.lower(): value for name, value in row.items()}
+    if not {"key", "flags", "value"} <= row.keys():
+        return None
+    return {"key": row["key"], "value_b64": row["value"] or "", "revision": row.get("modifyindex")}
+
+
+def _etcd_rows(pieces: Iterable[str]) -> Iterator[str]:
+    """Turns {"header": ..., "kvs": [...], "count": 2} into the array of rows, without holding all of it.
+
+    What is passed on ends before a row, so neither the head nor the end is cut. Rows contain base64 and
+    numbers, which look like neither.
+    """
+    text = ""
+    for piece in pieces:
+        text += piece
+        last = text.rfind('"key"', max(len(text) - len(piece) - len('"key"'), 0))
+        cut = text.rfind("{", 0, max(last, 0))
+        if len(text) > LINE_CHARACTERS_MAX:  # no row is so long: the reader of the array reports it
+            cut = len(text)
+        if cut > 0:
+            yield _without_frame(text[:cut])
+            text = text[cut:]
+    yield _without_frame(text)
+
+
+def _without_frame(text: str) -> str:
+    text = _ETCD_HEAD.sub(lambda head: ("[" if head[0][-1] == "[" else "") + "\n" * head[0].count("\n"), text)
+    return _ETCD_END.sub(lambda end: "]" + "\n" * end[0].count("\n"), text)
+
+
+_EXPORTS: Final = (
+    Export("an etcdctl export", re.compile(rf"\s*{_ETCD_HEAD.pattern}"), _etcd_fields, _etcd_rows),
+    Export(  # one row per line, after jq -c '.kvs[]'
+        "an etcdctl export",
+        re.compile(rf'\s*\{{\s*"key"\s*:\s*{_STRING}\s*,\s*"create_revision"'),
+        _etcd_fields,
+    ),
+    Export(
+        "a Consul export",
+        re.compile(rf'\s*\[\s*\{{\s*"key"\s*:\s*{_STRING}\s*,\s*"flags"\s*:\s*\d+\s*,\s*"value"'),
+        _consul_fields,
+    ),
+    Export(
+        "an answer of Consul's HTTP API",
+        re.compile(r'\s*\[\s*\{\s*"(?:Lock|Create|Modify)Index"\s*:\s*\d+\s*,'),
+        _consul_fields,
+    ),
+)

@@ -1,0 +1,282 @@
+"""Reads rows of JSON: one object per line, or an array of objects, with or without line breaks in them.
+
+A row such as {"key": "a", "value": "1", "ttl": "1h"} has the fields of columns.py. A value that is not a
+string is stored as JSON. What `holdfast scan -o json` prints is copied exactly.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+from holdfast._shared.text_files import LINE_CHARACTERS_MAX, undecoded
+
+from holdfast_cli.files.columns import Base64Text, Columns, find_columns
+from holdfast_cli.files.problems import RowError, cause_of
+from holdfast_cli.files.rows import (
+    BLANKS,
+    BadRow,
+    Number,
+    Remark,
+    RepeatedFields,
+    Row,
+    bad_row,
+    bytes_of,
+    check_sizes,
+    decode_base64,
+    fields_of,
+    json_text,
+    ttl_ms_of,
+    ttl_of,
+)
+
+_DECODER: Final = json.JSONDecoder(
+    parse_float=Number, parse_int=Number, parse_constant=Number, object_pairs_hook=fields_of
+)
+_BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
+# A text that ends inside a value fails at its end, or at most one literal before it.
+_LITERAL: Final = len("false")
+_OBJECT_ON_LINE: Final = re.compile(r"\n[\s,\[]*\{")
+_OPENS_ALONE: Final = re.compile(r"\{[ \t]*\r?\n")
+_STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
+Found = tuple[int, Any] | BadRow
+
+
+def by_line(lines: Iterable[str]) -> Iterator[Found]:
+    """Yields the value in each line, with the line's number."""
+    for line, text in enumerate(lines, 1):
+        try:
+            yield line, _DECODER.decode(text.removeprefix("\ufeff"))
+        except ValueError as problem:
+            if text.strip(BLANKS):
+                yield _not_json(line, problem, text)
+        except RecursionError:
+            yield bad_row(line, RowError("not JSON: too many levels"))
+
+
+def across_lines(pieces: Iterable[str], *, is_all: bool = True) -> Iterator[Found]:
+    """Yields the values of arrays, or written one after another, with the lines where they begin.
+
+    After a mistake, reading continues at the next line that begins with { and is not indented inside the row.
+
+    Args:
+        pieces: the text, cut anywhere.
+        is_all: report what is incomplete at the end.
+    """
+    reader = _ValueReader()
+    for piece in pieces:
+        yield from reader.feed(piece)
+    yield from reader.values()
+    if is_all:
+        yield from reader.end()
+
+
+class _ValueReader:
+    """Splits JSON text into values. line: of the text that has not been read, from 1."""
+
+    def __init__(self) -> None:
+        self._text = ""
+        self._at = 0
+        self._line = 1
+        self._depth = 0  # of arrays around the rows
+        self._column = 0
+        self._waiting: list[str] = []  # pieces that are not in the text yet
+        self._patience = 0  # characters that may wait while an object is open
+        self._open = 0  # objects, at the end of what waits
+        self._resume: re.Pattern[str] | None = None  # finds the end of a broken row
+
+    def feed(self, piece: str) -> Iterator[Found]:
+        """Adds text, and yields the values that are complete.
+
+        A row of many lines is parsed again when its braces are closed or its length has doubled, so the
+        time is linear. Braces are counted in whole lines only, which begin outside a string.
+        """
+        self._waiting.append(piece)
+        self._patience -= len(piece)
+        if self._patience > 0 and piece.endswith(("\n", "\r")):
+            self._open += _opened(piece)
+            if self._open > 0:
+                return
+        yield from self.values()
+        rest = self._text[self._at :]
+        self._open = _opened(rest)
+        self._patience = max(len(rest), 256) if rest.endswith(("\n", "\r")) else 0
+
+    def values(self) -> Iterator[Found]:
+        """Yields the values that are complete."""
+        self._text = self._text[self._at :] + "".join(self._waiting)
+        self._at = 0
+        self._waiting.clear()
+        while self._skip_between():
+            line = self._line
+            try:
+                value, end = _DECODER.raw_decode(self._text, self._at)
+            except RecursionError:
+                yield bad_row(line, RowError("not JSON: too many levels"))
+                end = _next_object(self._text, self._at)
+            except json.JSONDecodeError as problem:
+                if _may_continue(problem) and len(self._text) - self._at <= LINE_CHARACTERS_MAX:
+                    return
+                line += self._text.count("\n", self._at, problem.pos)
+                yield _not_json(line, problem, self._text)
+                end = self._leave_row(problem.pos)
+            else:
+                yield line, value
+            self._advance(end)
+
+    def end(self) -> Iterator[Found]:
+        """Reports what is incomplete at the end of the file."""
+        if self._skip_between():
+            yield bad_row(self._line, RowError("the file ends inside this row: it is cut off"))
+        elif self._depth > 0:
+            yield bad_row(self._line, RowError("the array has no end: the file is cut off"))
+
+    def _leave_row(self, mistake: int) -> int:
+        """Where to read on. In indented JSON, objects that stand further right are parts of this row."""
+        if not _OPENS_ALONE.match(self._text, self._at):
+            return _next_object(self._text, mistake)
+        self._resume = re.compile(rf"^[ \t]{{0,{self._column}}}(?:\}}|(?=\{{))", re.MULTILINE)
+        return self._at + 1
+
+    def _skip_between(self) -> bool:
+        """Skips what stands between rows. Returns whether text is left."""
+        if self._resume is not None:
+            after = self._resume.search(self._text, self._at)
+            self._advance(after.end() if after else len(self._text))
+            if after:
+                self._resume = None
+        found = _BETWEEN.match(self._text, self._at)
+        assert found is not None
+        self._depth += found[0].count("[") - found[0].count("]")
+        self._advance(found.end())
+        return self._at < len(self._text)
+
+    def _advance(self, end: int) -> None:
+        self._line += self._text.count("\n", self._at, end)
+        newline = self._text.rfind("\n", self._at, end)
+        self._column = end - newline - 1 if newline >= 0 else self._column + end - self._at
+        self._at = end
+
+
+def _opened(text: str) -> int:
+    """How many more objects begin than end in this text."""
+    if "{" not in text and "}" not in text:
+        return 0
+    bare = _STRING.sub("", text)
+    return bare.count("{") - bare.count("}")
+
+
+def _may_continue(problem: json.JSONDecodeError) -> bool:
+    return problem.pos >= len(problem.doc) - _LITERAL or problem.msg.startswith("Unterminated string")
+
+
+def _next_object(text: str, start: int) -> int:
+    """Where the next line begins that begins with {."""
+    found = _OBJECT_ON_LINE.search(text, start)
+    return found.start() + 1 if found else len(text)
+
+
+def _not_json(line: int, problem: Exception, text: str) -> BadRow:
+    unreadable = undecoded(text)
+    if unreadable is not None:
+        return bad_row(line, RowError("not UTF-8", unreadable))
+    if isinstance(problem, json.JSONDecodeError):
+        near = problem.doc[problem.pos : problem.pos + 20].strip()
+        message = f"{cause_of(problem)}, column {problem.colno}, at {near!r}"
+        return bad_row(line, RowError("not JSON", message))
+    return bad_row(line, RowError("not JSON", str(problem)))
+
+
+def json_rows(found: Iterable[Found], remark: Remark) -> Iterator[Row | BadRow]:
+    """Yields the rows of `by_line` or `across_lines`."""
+    for item in found:
+        if isinstance(item, BadRow):
+            yield item
+            continue
+        line, fields = item
+        try:
+            yield _row(line, fields, remark)
+        except RowError as problem:
+            yield bad_row(line, problem)
+        except RecursionError:  # a value that json could read, but that is too deep to be written again
+            yield bad_row(line, RowError("not JSON: too many levels"))
+
+
+def columns_of(fields: Any) -> Columns[str]:
+    """Where the fields of a row are. Raises RowError if the row cannot be loaded."""
+    if isinstance(fields, RepeatedFields):
+        raise fields.error()
+    if not isinstance(fields, dict):
+        raise RowError("not an object with key, value and ttl", repr(fields)[:80])
+    columns = _columns(tuple(fields))
+    if not columns.has_key_and_value():
+        missing = "key" if columns.key is None and columns.key_b64 is None else "value"
+        raise RowError(f"{missing}: give either {missing} or {missing}_b64", f"not {json_text(fields)[:80]}")
+    return columns
+
+
+@lru_cache(1024)
+def _columns(names: tuple[str, ...]) -> Columns[str]:
+    columns = find_columns(names, names)
+    if columns.has_key_and_value():
+        return columns
+    if "kvs" in names:
+        raise RowError(
+            "this is the output of etcdctl, with keys and values in base64",
+            "convert it with jq: jq -c '.kvs[] | {key_b64: .key, value_b64: .value}'",
+        )
+    if columns.key is None and columns.key_b64 is None and columns.value is None:
+        advice = "to load an object as {key: value, ...}, convert it with jq: jq -c 'to_entries[]'"
+        raise RowError("the object has neither key nor value", advice)
+    return columns
+
+
+def _row(line: int, fields: Any, remark: Remark) -> Row:
+    columns = columns_of(fields)
+    for name in columns.unknown:
+        remark(line, f"the field {name} is not used", f"the field {name} is not used")
+    key = _bytes(fields, "key", columns.key, columns.key_b64, columns.base64_text)
+    value = _bytes(fields, "value", columns.value, columns.value_b64, columns.base64_text)
+    check_sizes(key, value)
+    if columns.base64_text != "text" and key.decode("utf-8", "replace").strip(BLANKS) != key.decode(
+        "utf-8", "replace"
+    ):
+        text = "the key begins or ends with blanks, which are kept"
+        remark(line, text, f"{key!r}: blanks around the key are kept")
+    return Row(line, key, value, _ttl_ms(fields, columns))
+
+
+def _bytes(
+    fields: dict[str, Any], field: str, plain: str | None, coded: str | None, base64_text: Base64Text
+) -> bytes:
+    found = fields[plain] if plain is not None else None
+    if coded is not None and fields[coded] is not None:
+        if found is not None:
+            raise RowError(f"{field}: give either {field} or {field}_b64")
+        return decode_base64(fields[coded], f"{field}_b64")
+    if type(found) is str:
+        return bytes_of(found, field, base64_text)
+    if found is None:
+        raise RowError(
+            f"{field}: null is neither text nor empty", 'write "" for nothing, or "null" for this word'
+        )
+    if field == "key":
+        raise RowError("key: must be text", f"not {json_text(found)[:80]}")
+    return bytes_of(json_text(found), field)
+
+
+def _ttl_ms(fields: dict[str, Any], columns: Columns[str]) -> int | None:
+    found: list[int | None] = []
+    for name, convert in ((columns.ttl, ttl_of), (columns.ttl_ms, ttl_ms_of)):
+        text = fields[name] if name is not None else None
+        if text is None or text == "":
+            continue
+        if not isinstance(text, str):
+            raise RowError(f"{name}: must be a number or text such as 10m", f"not {json_text(text)[:80]}")
+        found.append(convert(str(text)))
+    if len(found) > 1:
+        raise RowError("give either ttl or ttl_ms")
+    return found[0] if found else None

@@ -1,0 +1,77 @@
+"""What `holdfast load` shows while it runs: a progress bar on a terminal, and problems as lines above it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from types import TracebackType
+from typing import TYPE_CHECKING, BinaryIO, Self
+
+from holdfast._shared.text_files import TextLines
+
+from holdfast_cli.commands import note
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
+_BETWEEN_UPDATES_S = 0.1
+
+
+class LoadProgress:
+    """Shows the share of the file that was read, the rows that are loaded and their rate."""
+
+    def __init__(self, source: BinaryIO, lines: TextLines) -> None:
+        self._lines = lines
+        self._total = _size(source)
+        self._bar: Progress | None = None
+        self._began = self._shown = time.monotonic()
+
+    def __repr__(self) -> str:
+        return f"<LoadProgress {self._lines.bytes_read} of {self._total} bytes>"
+
+    def __enter__(self) -> Self:
+        if sys.stderr.isatty():
+            from rich.console import Console
+            from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
+
+            self._bar = Progress(
+                TextColumn("loading"), BarColumn(), TaskProgressColumn(), TextColumn("{task.fields[rows]}"),
+                TimeRemainingColumn(), console=Console(stderr=True), transient=True,
+            )  # fmt: skip
+            self._bar.add_task("load", total=self._total, rows="")
+            self._bar.start()
+        return self
+
+    def __exit__(
+        self, _kind: type[BaseException] | None, _problem: BaseException | None, _trace: TracebackType | None
+    ) -> None:
+        if self._bar is not None:
+            self._bar.stop()
+            self._bar = None
+
+    def show(self, rows: int) -> None:
+        """Updates the bar, if it is time."""
+        now = time.monotonic()
+        if self._bar is None or now < self._shown + _BETWEEN_UPDATES_S:
+            return
+        self._shown = now
+        rate = rows / (now - self._began)
+        self._bar.update(
+            self._bar.task_ids[0], completed=self._lines.bytes_read, rows=f"{rows:,} rows, {rate:,.0f}/s"
+        )
+
+    def report(self, text: str) -> None:
+        """Prints a line to stderr, above the bar."""
+        if self._bar is None:
+            note(text)
+        else:
+            self._bar.console.print(text, markup=False, highlight=False, soft_wrap=True)
+
+
+def _size(source: BinaryIO) -> int | None:
+    """The size of a regular file. None: it is a pipe."""
+    try:
+        return os.fstat(source.fileno()).st_size or None
+    except (OSError, ValueError):
+        return None

@@ -1,0 +1,115 @@
+"""Decides how to read a file, from its first block and not from its name, before anything is written.
+
+What could be read in two ways is refused: the message shows both and names the option that decides.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import BinaryIO, Final, NamedTuple
+
+from holdfast._shared.text_files import TextFileError, TextLines
+
+from holdfast_cli.files import exports, json_rows, layout, tables
+from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.rows import BLANKS, BadRow, Remark, Row
+
+FIRST_BLOCK_PAUSE_S: Final = 0.25
+FORMATS: Final = ("csv", "json", "jsonl", "tsv")
+_MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header")')  # an array, or an export of etcd
+
+
+class Asked(NamedTuple):
+    """What the user has said about the file. None: to be found out."""
+
+    form: str | None = None
+    separator: str | None = None
+    header: bool | None = None
+    columns: tuple[str, ...] | None = None
+    encoding: str | None = None
+
+
+class OpenFile(NamedTuple):
+    """A file whose format is known. rows can be read once. description: of the format, for people."""
+
+    rows: Iterator[Row | BadRow]
+    description: str
+    lines: TextLines
+
+
+def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
+    """Reads the first block and decides. Raises FileError.
+
+    Args:
+        file: opened for reading bytes.
+        asked: the user's options.
+        remark: receives what does not prevent loading.
+    """
+    lines = TextLines(file, encoding=asked.encoding)
+    try:
+        block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
+    except TextFileError as problem:
+        raise FileError(str(problem)) from None
+    unreadable = tables.undecoded_line(block, lines.encoding)
+    if unreadable is not None:
+        raise FileError(
+            unreadable if asked.encoding else f"{unreadable}, or name its code page with --encoding"
+        )
+    first = next((line.strip(BLANKS) for line in block if line.strip(BLANKS)), "")
+    form = asked.form or ("jsonl" if layout.is_json(first) else "csv")
+    encoding = lines.encoding.upper().removesuffix("-SIG")
+    if form in ("json", "jsonl"):
+        return _open_json(lines, block, first, asked, remark, encoding)
+    if form == "tsv":
+        asked = asked._replace(separator=asked.separator or "\t")
+    if not first:
+        return OpenFile(iter(()), f"an empty file, {encoding}", lines)
+    table = layout.find_table(block, asked.separator, asked.header, asked.columns)
+    for name in table.columns.unknown:
+        remark(table.first_line - 1, f"the column {name} is not used", f"the column {name!r} is not used")
+    name = tables.SEPARATOR_NAMES.get(table.dialect.separator, table.dialect.separator)
+    description = f"CSV separated by {name}, rows from line {table.first_line}, {encoding}"
+    return OpenFile(tables.table_rows(lines, table, remark), description, lines)
+
+
+def _open_json(
+    lines: TextLines, block: Sequence[str], first: str, asked: Asked, remark: Remark, encoding: str
+) -> OpenFile:
+    """Finds out whether each line is a value of its own."""
+    export = exports.recognise("".join(block).lstrip(BLANKS))
+    if export is not None:
+        lines.read_in_pieces()
+        values = export.rows(json_rows.across_lines(export.pieces(lines)), remark)
+        return OpenFile(json_rows.json_rows(values, remark), f"{export.name}, {encoding}", lines)
+    found = next(json_rows.by_line([first]), None)
+    is_by_line = not first.startswith("[") and (not isinstance(found, BadRow) or _is_broken(block))
+    if asked.form is None:
+        sample = next(json_rows.by_line(block) if is_by_line else _across(block), None)
+        _check_first(sample)
+    if is_by_line:
+        return OpenFile(
+            json_rows.json_rows(json_rows.by_line(lines), remark), f"JSON Lines, {encoding}", lines
+        )
+    lines.read_in_pieces()
+    rows = json_rows.json_rows(json_rows.across_lines(lines), remark)
+    return OpenFile(rows, f"JSON, {encoding}", lines)
+
+
+def _is_broken(block: Sequence[str]) -> bool:
+    """Whether the first value has a mistake, rather than being written over several lines."""
+    return isinstance(next(_across(block), None), BadRow)
+
+
+def _across(block: Sequence[str]) -> Iterator[json_rows.Found]:
+    return json_rows.across_lines(block, is_all=False)
+
+
+def _check_first(sample: json_rows.Found | None) -> None:
+    if isinstance(sample, BadRow):
+        raise FileError(f"line {sample.line}: {sample.problem}")
+    if sample is not None:
+        try:
+            json_rows.columns_of(sample[1])
+        except RowError as problem:
+            raise FileError(f"line {sample[0]}: {problem}") from None

@@ -1,0 +1,153 @@
+"""One row of a file becomes a key, a value and a time to live.
+
+Invariant: every row gives a `Row`, or a `BadRow` with the reason. The SDK's limits are checked here, without
+a round trip.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import json
+from collections.abc import Callable
+from functools import lru_cache
+from json.encoder import encode_basestring
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast._shared.text_files import undecoded
+from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
+
+from holdfast_cli.files.columns import Base64Text
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.parameters import parse_ttl
+
+BASE64: Final = "base64:"
+
+# White space of all kinds, and characters that nobody sees: soft hyphens, zero-width ones, byte-order marks,
+# and the NULs that fill fields of a fixed width.
+BLANKS: Final = (
+    "\0 \t\n\r\x0b\x0c\x1c\x1d\x1e\x1f\x85\xa0\xad\u1680\u180e\u2000\u2001\u2002\u2003\u2004\u2005\u2006"
+    "\u2007\u2008\u2009\u200a\u200b\u200c\u200d\u200e\u200f\u2028\u2029\u202f\u205f\u2060\u3000\ufeff"
+)
+
+
+class Row(NamedTuple):
+    """One key to write. ttl_ms None: it does not expire. line: where the row begins, from 1."""
+
+    line: int
+    key: bytes
+    value: bytes
+    ttl_ms: int | None
+
+
+class BadRow(NamedTuple):
+    """A row that cannot be loaded. cause: the same for all rows with this fault."""
+
+    line: int
+    problem: str
+    cause: str
+
+
+class Number(str):
+    """A number in JSON, with the digits that the file has."""
+
+    __slots__ = ()
+
+
+class RepeatedFields(dict[str, Any]):
+    """A JSON object that has a field twice. `json` alone would silently take the last one."""
+
+    def error(self) -> RowError:
+        """For whoever needs the object."""
+        return RowError("an object has a field twice", f"its fields are {', '.join(self)}"[:80])
+
+
+def fields_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """The fields of a JSON object; a `RepeatedFields` if one is given twice."""
+    fields = dict(pairs)
+    return fields if len(fields) == len(pairs) else RepeatedFields(fields)
+
+
+Remark = Callable[[int, str, str], None]
+"""Reports something that does not prevent loading: line, cause, text."""
+
+
+def bad_row(line: int, problem: Exception) -> BadRow:
+    """The row in which this was raised."""
+    return BadRow(line, str(problem), problem.cause if isinstance(problem, RowError) else str(problem))
+
+
+def bytes_of(text: str, field: str, base64_text: Base64Text = "text") -> bytes:
+    """Text as bytes. Raises RowError."""
+    if text.startswith(BASE64) and base64_text != "text":
+        if base64_text == "bytes":
+            return decode_base64(text[len(BASE64) :], field)
+        raise RowError(
+            f"{field}: text that begins with base64: may mean bytes",
+            f"put what follows the colon into a column {field}_b64, or copy with holdfast scan -o json",
+        )
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise RowError("not UTF-8", undecoded(text) or "") from None
+
+
+def decode_base64(text: Any, field: str) -> bytes:
+    """Raises RowError."""
+    try:
+        return base64.b64decode(text, validate=True)
+    except (binascii.Error, TypeError, ValueError):
+        raise RowError(f"{field}: not base64", repr(text)[:80]) from None
+
+
+def check_sizes(key: bytes, value: bytes) -> None:
+    """Raises RowError."""
+    if not 1 <= len(key) <= KEY_BYTES_MAX:
+        if not key:
+            raise RowError("the key is empty")
+        raise RowError(f"a key must have 1..{KEY_BYTES_MAX} bytes", f"this one has {len(key)}")
+    if len(value) > VALUE_BYTES_MAX:
+        raise RowError(f"a value must have at most {VALUE_BYTES_MAX} bytes", f"this one has {len(value)}")
+
+
+@lru_cache(4096)
+def ttl_of(text: str) -> int | None:
+    """A time to live as people write it: seconds, 1h30m, never. None: the key does not expire."""
+    try:
+        ttl_ms = parse_ttl(text.strip(BLANKS))
+    except ValueError as problem:
+        raise RowError("ttl", str(problem)) from None
+    if ttl_ms is not None and not TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
+        raise RowError("ttl", f"a time to live must be {TTL_MS_MIN} ms to 10 years, not {text!r}")
+    return ttl_ms
+
+
+@lru_cache(4096)
+def ttl_ms_of(text: str) -> int | None:
+    """A time to live in milliseconds, as `holdfast scan -o json` prints it. 0 and Redis's -1 mean never."""
+    try:
+        number = int(text)
+    except ValueError:
+        raise RowError("ttl_ms: must be whole milliseconds", repr(text)[:80]) from None
+    if number in (0, -1):
+        return None
+    if number < 0:
+        raise RowError("ttl_ms: must not be negative", text)
+    # A copied key that was about to expire has less than the least time that can be set.
+    return ttl_of(f"{max(number, TTL_MS_MIN)}ms")
+
+
+def json_text(value: Any) -> str:
+    """A JSON value that is not a string, as it is stored: compact, with the digits that the file has."""
+    if isinstance(value, Number):
+        return str(value)
+    if isinstance(value, str):
+        return encode_basestring(value)
+    if isinstance(value, RepeatedFields):
+        raise value.error()
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{encode_basestring(k)}:{json_text(v)}" for k, v in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(json_text, value)) + "]"
+    return json.dumps(value)

@@ -1,0 +1,334 @@
+"""Reads the rows of a table: CSV with any separator.
+
+A quote that is opened and forgotten would swallow the rows up to the next quote. `cells` therefore reports a
+cell that runs over lines which look like rows, names the line where its quote opens, and reads these lines
+again as rows.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from holdfast._shared.text_files import TextFileError, undecoded
+
+from holdfast_cli.files.columns import Columns, are_names, find_columns, plain
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.rows import (
+    BLANKS,
+    BadRow,
+    Remark,
+    Row,
+    bad_row,
+    bytes_of,
+    check_sizes,
+    decode_base64,
+    ttl_ms_of,
+    ttl_of,
+)
+
+# Above 1 MiB in base64, the longest legal cell.
+CELL_CHARACTERS_MAX: Final = 3 << 19
+
+SEPARATOR_NAMES: Final = {",": "comma", ";": "semicolon", "\t": "tab", "|": "pipe"}
+
+# Below the column names of a table for people.
+_RULE: Final = re.compile(r"([-+:=]{3,})?\Z")
+
+_TOTALS: Final = {b"total", b"totals", b"grand total", b"subtotal", b"sum", b"summe", b"gesamt"}
+_SPREADSHEET_ERRORS: Final = {"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!"}
+_REMARKABLE: Final = BLANKS + "#=\\"
+_ROUNDED: Final = re.compile(r"\d[.,]\d+E\+\d\d\Z")
+_VALUE_NAME: Final = re.compile(r"\W*val(ues?)?([\W_]*b(ase)?64)?\W*\Z", re.IGNORECASE)
+_THOUSANDS: Final = re.compile(r"\s*[0-9]{1,3}(\.[0-9]{3})+\s*\Z")
+
+
+class Dialect(NamedTuple):
+    """How lines are split into cells.
+
+    skips_spaces: a space follows each separator. is_aligned: a space is also before each, as in tables for
+    people. has_quotes: cells may be quoted, and then contain separators and line breaks.
+    """
+
+    separator: str
+    skips_spaces: bool = False
+    is_aligned: bool = False
+    has_quotes: bool = True
+
+
+class Table(NamedTuple):
+    """How to read a table. first_line: of the rows, from 1; what is above them is skipped.
+
+    header: the plain names of the columns, if the file gave them.
+    """
+
+    dialect: Dialect
+    columns: Columns[int]
+    width: int
+    first_line: int
+    header: frozenset[str] = frozenset()
+
+
+def cells(lines: Iterable[str], dialect: Dialect) -> Iterator[tuple[int, list[str]] | BadRow]:
+    """Yields each row with the line where it begins. Reading continues after a bad row."""
+    csv.field_size_limit(CELL_CHARACTERS_MAX)
+    source = iter(lines)
+    again: deque[str] = deque()  # lines that an open quote has swallowed
+    taken: list[str] = []  # the lines of the current row
+
+    def feed() -> Iterator[str]:
+        while True:
+            line = again.popleft() if again else next(source, None)
+            if line is None:
+                return
+            taken.append(line)
+            yield line
+
+    def reader() -> Iterator[list[str]]:
+        return csv.reader(
+            feed(), delimiter=dialect.separator, skipinitialspace=dialect.skips_spaces, strict=True,
+            quoting=csv.QUOTE_MINIMAL if dialect.has_quotes else csv.QUOTE_NONE,
+        )  # fmt: skip
+
+    rows, number = reader(), 1
+    while True:
+        try:
+            row = next(rows)
+        except StopIteration:
+            return
+        except csv.Error as problem:
+            yield bad_row(number, _quote_error(str(problem), number, taken))
+            again.extendleft(reversed(taken[1:]))
+            number += 1
+            taken.clear()
+            rows = reader()
+            continue
+        if len(taken) > 1 and (swallowed := _first_swallowed(row, taken, dialect.separator)):
+            last = number + len(taken) - 1
+            cause = "a quote opens here and runs over lines that look like rows"
+            yield bad_row(number, RowError(cause, f"line {number + swallowed} is one. Close it in its line"))
+            yield bad_row(last, RowError("a lone quote", f"it closes the one that opens in line {number}"))
+            again.append("\n")  # in place of the last line
+            again.extendleft(reversed(taken[1:-1]))
+            number += 1
+        else:
+            yield number, row
+            number += len(taken)
+        taken.clear()
+
+
+def _quote_error(problem: str, line: int, taken: list[str]) -> RowError:
+    if "field limit" in problem and len(taken) == 1:
+        return RowError(f"a cell is longer than {CELL_CHARACTERS_MAX} characters")
+    if "unexpected end" in problem or "field limit" in problem:
+        return RowError("a quote opens here and is never closed")
+    if len(taken) > 1:
+        end = line + len(taken) - 1
+        return RowError(
+            "a quote opens here and is not closed in its line", f"the next quote is in line {end}"
+        )
+    return RowError('text follows a closing quote: inside quotes, write "" for a quote')
+
+
+def _first_swallowed(row: list[str], taken: list[str], separator: str) -> int:
+    """Which of the lines in a row of several lines looks like a row itself. 0: none does.
+
+    Such a line begins with a key of several parts, as this row does. Or all lines between the quotes begin
+    with one word and a separator. Or each line has all the cells of a row. A space after the separator is a
+    sign of prose, unless this row has one too.
+    """
+    sign = re.escape(separator)
+    key = next((cell for cell in row if cell), "")
+    joint = re.match(r"/?\w+([^\w\s])", key)
+    if joint:
+        alike = re.compile(rf'"?/?\w+{re.escape(joint[1])}[^\s{sign}]*{sign}')
+        for at, line in enumerate(taken[1:], 1):
+            if alike.match(line):
+                return at
+    no_prose = "" if taken[0].partition(separator)[2].startswith(" ") else "(?! )"
+    word = re.compile(rf'"?\w[^\s{sign}]*{sign}{no_prose}')
+    cell = re.compile(rf'[^\s"{sign}][^{sign}]*{sign}{no_prose}')
+    filled = [line for line in taken if line.strip(BLANKS + separator)]
+    between = filled[1:-1]
+    are_whole = all(line.count(separator) == len(row) - 1 for line in filled)
+    if (between and all(map(word.match, between))) or (are_whole and all(map(cell.match, filled[1:]))):
+        return taken.index(filled[1], 1) if len(filled) > 1 else 0
+    return 0
+
+
+def table_rows(lines: Iterable[str], table: Table, remark: Remark) -> Iterator[Row | BadRow]:
+    """Yields the rows below the header."""
+    dialect = table.dialect
+    for found in cells(lines, dialect):
+        if isinstance(found, BadRow):
+            if found.line >= table.first_line:
+                yield found
+            continue
+        line, row = found
+        if line < table.first_line or not any(row):
+            continue
+        if (dialect.is_aligned or line == table.first_line) and is_rule(row):
+            continue
+        if table.header and _is_header(row, table):
+            table = _next_table(line, row, table, remark)
+            continue
+        try:
+            if not dialect.has_quotes:
+                _refuse_quotes(row)
+            yield _row(line, row, table, remark)
+        except RowError as problem:
+            if any(cell.strip(BLANKS) for cell in row):
+                yield bad_row(line, problem)
+
+
+def _is_header(row: list[str], table: Table) -> bool:
+    """Whether the header of another file follows, which was joined to the first."""
+    if not any(map(_VALUE_NAME.match, row)):  # spares most rows the rest
+        return False
+    return are_names([cell for cell in row if plain(cell) in table.header])
+
+
+def _next_table(line: int, names: list[str], table: Table, remark: Remark) -> Table:
+    """Raises TextFileError, because no row below a header that is not understood can be read."""
+    try:
+        columns = find_columns(names, range(len(names)))
+    except RowError as problem:
+        raise TextFileError(f"line {line}: {problem}") from None
+    remark(line, "column names again", "column names again: the rows below are read by them")
+    for name in columns.unknown:
+        remark(line, f"the column {name} is not used", f"the column {name!r} is not used")
+    return table._replace(columns=columns, width=len(names))
+
+
+def is_rule(row: list[str]) -> bool:
+    """Whether the row is only the line below the column names of a table for people."""
+    return all(_RULE.match(cell.strip(BLANKS)) for cell in row)
+
+
+def _refuse_quotes(row: list[str]) -> None:
+    """Refuses a cell that a spreadsheet has quoted, or whose text begins with a quote."""
+    if any(cell.startswith('"') for cell in row):
+        raise RowError(
+            "a quote may belong to the text here, or enclose it",
+            "copy with holdfast scan -o json, or put column names above the table: key, tab, value",
+        )
+
+
+def _fitted(row: list[str], width: int, table: Table) -> list[str]:
+    """The row with as many cells as there are columns. Empty cells at its end may be missing."""
+    separator = table.dialect.separator
+    name = SEPARATOR_NAMES.get(separator, separator)
+    if len(row) > width:
+        if any(row[width:]):
+            raise RowError(
+                f"more cells than the {width} columns; quote a cell that contains the separator ({name})",
+                f"{len(row)} cells",
+            )
+        return row[:width]
+    needed = [at for at in (table.columns.value, table.columns.value_b64) if at is not None]
+    if len(row) <= min(needed):
+        if row[0].startswith(("# ", "```")):
+            raise RowError("not a row, but a comment or a mark", repr(row[0])[:80])
+        raise RowError(f"no value: a row has a key, a separator ({name}) and a value", repr(row[0])[:80])
+    return row + [""] * (width - len(row))
+
+
+def _row(line: int, row: list[str], table: Table, remark: Remark) -> Row:
+    if table.dialect.is_aligned:
+        row = [cell.strip(BLANKS) for cell in row]
+    if len(row) != table.width:
+        row = _fitted(row, table.width, table)
+    columns = table.columns
+    key = _key(line, row, columns, remark)
+    value = _value(line, row, columns, remark)
+    if not value and key.lower() in _TOTALS:
+        raise RowError("a row of totals, not a key", repr(row[0])[:80])
+    check_sizes(key, value)
+    ttl_ms = _ttl_of(cell) if columns.ttl is not None and (cell := row[columns.ttl]) else None
+    if columns.ttl_ms is not None and (cell := row[columns.ttl_ms]):
+        if ttl_ms is not None:
+            raise RowError("give either ttl or ttl_ms")
+        ttl_ms = ttl_ms_of(cell)
+    return Row(line, key, value, ttl_ms)
+
+
+def _key(line: int, row: list[str], columns: Columns[int], remark: Remark) -> bytes:
+    key = b""
+    if columns.key is not None:
+        cell = row[columns.key]
+        name = cell.strip(BLANKS)
+        if name.startswith("# "):
+            raise RowError("not a row, but a comment or a mark", repr(name)[:80])
+        if "E+" in name or name.startswith("="):
+            _remark_export(line, name, remark)
+        if name != cell:
+            remark(
+                line, "blanks around the key were removed", f"{cell!r}: blanks around the key were removed"
+            )
+        key = bytes_of(name, "key", columns.base64_text)
+    if columns.key_b64 is not None and (coded := row[columns.key_b64]):
+        return _only(key, decode_base64(coded, "key_b64"), "key")
+    return key
+
+
+def _value(line: int, row: list[str], columns: Columns[int], remark: Remark) -> bytes:
+    value = b""
+    if columns.value is not None:
+        cell = row[columns.value]
+        if cell and (cell[0] in _REMARKABLE or cell[-1] in BLANKS or "E+" in cell):
+            _remark_value(line, cell, remark)
+        value = bytes_of(cell, "value", columns.base64_text)
+    if columns.value_b64 is not None and (coded := row[columns.value_b64]):
+        return _only(value, decode_base64(coded, "value_b64"), "value")
+    return value
+
+
+def _remark_value(line: int, value: str, remark: Remark) -> None:
+    if value.strip(BLANKS) != value:
+        remark(
+            line, "the value begins or ends with blanks, which are kept", f"{value!r:.80}: blanks are kept"
+        )
+    elif value in _SPREADSHEET_ERRORS:
+        remark(line, "the value is an error of the spreadsheet", f"{value} is an error of the spreadsheet")
+    else:
+        _remark_export(line, value, remark)
+
+
+def _remark_export(line: int, cell: str, remark: Remark) -> None:
+    """Reports what a spreadsheet or a database may have written in place of the cell's text."""
+    if _ROUNDED.match(cell):
+        likely = "a long number that a spreadsheet has rounded"
+    elif cell.startswith('="'):
+        likely = "a formula"
+    elif cell == r"\N":
+        likely = "a database's NULL"
+    else:
+        return
+    remark(line, f"a cell looks like {likely}", f"{cell:.80} looks like {likely}; it is stored as it stands")
+
+
+def _ttl_of(cell: str) -> int | None:
+    """A time to live in a table, where a point may separate thousands."""
+    if _THOUSANDS.match(cell):
+        raise RowError(
+            "ttl: the point may separate thousands or decimals", f"{cell!r}: add a unit, such as s"
+        )
+    return ttl_of(cell)
+
+
+def _only(text: bytes, coded: bytes, field: str) -> bytes:
+    if text:
+        raise RowError(f"give either {field} or {field}_b64")
+    return coded
+
+
+def undecoded_line(lines: Iterable[str], encoding: str) -> str | None:
+    """The first of these lines that is not text, described with its number. None: all are text."""
+    for number, line in enumerate(lines, 1):
+        problem = undecoded(line, encoding)
+        if problem is not None:
+            return f"line {number}: {problem}"
+    return None

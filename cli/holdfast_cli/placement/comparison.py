@@ -1,0 +1,169 @@
+"""Compares the replicas of every group: equal states at the same log index have equal digests.
+
+Two readings of a batch of groups show how fast their logs grow, and give an index that all replicas reach
+soon. The nodes take their digests at that index, so replicas can be compared during writes. A node of release
+0.1 takes its digests at any index. Then the comparison is repeated until the indexes meet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple, Self
+
+from holdfast.shardmap import Shard
+
+from holdfast_cli.output import count_text
+from holdfast_cli.placement.client import PlacementClient, ReplicaFacts
+from holdfast_cli.placement.overview import Overview, best_replica, fetch_overview
+from holdfast_cli.placement.progress_display import ProgressDisplay
+
+POLL_INTERVAL_S = 0.2
+# The two readings of a batch are this far apart, and the index is the one expected after LEAD_S.
+READINGS_APART_S = 0.1
+LEAD_S = 0.3
+# While a node reads the states of a batch, it keeps them frozen: what is written meanwhile takes more memory.
+BATCH_KEYS = 1_000_000
+BATCH_GROUPS = 50
+# Even without time left, a group whose replicas all answer is compared this often.
+ATTEMPTS_MIN = 3
+# A comparison that takes longer than this says what it does. On a terminal it always does.
+QUIET_S = 2.0
+
+
+class Comparison(NamedTuple):
+    """Whether the replicas of a group have the same state."""
+
+    shard: int
+    state: str  # equal | different | unknown
+    applied_index: int
+    digests: dict[int, str]  # node -> digest, all at applied_index
+
+
+def compare_replicas(shard: Shard, seen: Iterable[ReplicaFacts]) -> Comparison:
+    """Compares the digests seen so far. Only digests at the same index are comparable."""
+    at: dict[int, dict[int, str]] = {}
+    for entry in seen:
+        if entry.shard.group == shard.group and entry.digest:
+            at.setdefault(entry.applied_index, {})[entry.node] = entry.digest
+    wanted = {replica.node for replica in shard.replicas}
+    for index in sorted(at, reverse=True):
+        if len(set(at[index].values())) > 1:
+            return Comparison(shard.group, "different", index, at[index])
+    for index in sorted(at, reverse=True):
+        if set(at[index]) == wanted:
+            return Comparison(shard.group, "equal", index, at[index])
+    most = max(at, key=lambda index: (len(at[index]), index), default=0)
+    return Comparison(shard.group, "unknown", most, at.get(most, {}))
+
+
+async def compare_all(placement: PlacementClient, wait_s: float) -> tuple[Overview, list[Comparison]]:
+    """Compares all groups. Waits up to `wait_s` for nodes that do not answer or are at another index.
+
+    The time that nodes need for their digests does not count, because it depends on their data.
+    """
+    seen: dict[int, list[ReplicaFacts]] = {}  # by group, those with a digest
+    until = time.monotonic() + wait_s
+    with _Display() as display:
+        for attempt in itertools.count(1):
+            overview = await fetch_overview(placement)
+            _add(seen, overview.replicas)  # release 0.1 always includes digests
+            pending = [shard for shard in overview.groups if _compare(shard, seen).state == "unknown"]
+            complete = [shard for shard in pending if _is_complete(shard, overview)]
+            is_late = time.monotonic() >= until
+            for batch in _batches(complete or (pending if is_late else []), overview):
+                display.show(len(overview.groups) - len(pending), len(overview.groups))
+                if any(_compare(shard, seen).state == "unknown" for shard in batch):
+                    began = time.monotonic()
+                    _add(seen, await _digests(placement, overview, batch))
+                    until += time.monotonic() - began
+                pending = [shard for shard in pending if _compare(shard, seen).state == "unknown"]
+            if not pending or (is_late and (attempt >= ATTEMPTS_MIN or not complete)):
+                return overview, [_compare(shard, seen) for shard in overview.groups]
+            await asyncio.sleep(POLL_INTERVAL_S)
+    raise AssertionError
+
+
+def _compare(shard: Shard, seen: dict[int, list[ReplicaFacts]]) -> Comparison:
+    return compare_replicas(shard, seen.get(shard.group, ()))
+
+
+def _add(seen: dict[int, list[ReplicaFacts]], replicas: Iterable[ReplicaFacts]) -> None:
+    for replica in replicas:
+        if replica.digest:
+            seen.setdefault(replica.shard.group, []).append(replica)
+
+
+def _is_complete(shard: Shard, overview: Overview) -> bool:
+    """Whether all replicas of the group exist and answer."""
+    answering = {replica.node for replica in overview.replicas_of(shard) if not replica.stopped_because}
+    return answering >= {replica.node for replica in shard.replicas}
+
+
+def _batches(shards: list[Shard], overview: Overview) -> Iterator[list[Shard]]:
+    batch: list[Shard] = []
+    keys = 0
+    for shard in shards:
+        best = best_replica(shard, overview.replicas)
+        size = best.keys if best else 0
+        if batch and (keys + size > BATCH_KEYS or len(batch) == BATCH_GROUPS):
+            yield batch
+            batch, keys = [], 0
+        batch.append(shard)
+        keys += size
+    if batch:
+        yield batch
+
+
+async def _digests(placement: PlacementClient, overview: Overview, batch: list[Shard]) -> list[ReplicaFacts]:
+    """The replicas of these groups with digests, if possible all at the same index."""
+    groups = [shard.group for shard in batch]
+    hosts = {replica.node for shard in batch for replica in shard.replicas} - set(overview.unanswered)
+    nodes = [node for node in overview.nodes if node.id in hosts]
+    began = time.monotonic()
+    before = _last_indexes((await placement.replicas(nodes, groups))[0])
+    await asyncio.sleep(READINGS_APART_S)
+    after = _last_indexes((await placement.replicas(nodes, groups))[0])
+    ahead = LEAD_S / (time.monotonic() - began)
+    at = {group: index + round((index - before.get(group, index)) * ahead) for group, index in after.items()}
+    answers = await asyncio.gather(*(placement.digests(node, at) for node in nodes))
+    return [replica for answer in answers for replica in answer]
+
+
+def _last_indexes(replicas: list[ReplicaFacts]) -> dict[int, int]:
+    """For each group, the last index in the log of any replica."""
+    last: dict[int, int] = {}
+    for replica in replicas:
+        last[replica.shard.group] = max(replica.last_index, last.get(replica.shard.group, 0))
+    return last
+
+
+class _Display:
+    """Shows how many groups are compared. Prints nothing for QUIET_S unless stderr is a terminal."""
+
+    def __init__(self) -> None:
+        self._display = ProgressDisplay("comparing replicas")
+        self._is_quiet = not sys.stderr.isatty()
+        self._counts = (0, 1)
+
+    def show(self, done: int, total: int) -> None:
+        """Shows the progress."""
+        self._counts = (done, total)
+        if not self._is_quiet:
+            self._display.show(done, total, f"{done} of {count_text(total, 'group')} done")
+
+    def _end_quiet(self) -> None:
+        self._is_quiet = False
+        self.show(*self._counts)
+
+    def __enter__(self) -> Self:
+        self._timer = asyncio.get_running_loop().call_later(QUIET_S, self._end_quiet)
+        self._display.__enter__()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._timer.cancel()
+        self._display.__exit__()

@@ -1,0 +1,161 @@
+"""`holdfast dev`: runs a whole cluster on this machine, for development and tests."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import click
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import CommandError, Options, note, output_option, run, verb
+from holdfast_cli.devices import fleet, simulate
+from holdfast_cli.lazy import asyncio
+from holdfast_cli.output import bytes_text, count_text, parse_bytes, print_json_line
+from holdfast_cli.server import dev_layout, dev_security, requirements, supervisor
+from holdfast_cli.server.dev_layout import RequestedShape, Shape
+
+EXAMPLES = """
+# Three nodes, one shard, data in ./.holdfast; Ctrl-C stops them
+$ holdfast dev
+
+# Six shards, other ports, another data directory
+$ holdfast dev --shards 6 --data ./six --base-port 8400
+
+# With TLS and rights; prints the administrator's token once
+$ holdfast dev --secure --data ./secure
+
+# With a thousand simulated devices
+$ holdfast dev --fleet
+
+# Choose the keys at which the shards start
+$ holdfast dev --split-at device/5 --split-at user/ --data ./cut
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "dev", EXAMPLES)(dev)
+
+
+@click.option("--nodes", type=click.IntRange(1, dev_layout.NODES_MAX), help="Number of nodes. Default: 3.")
+@click.option(
+    "--shards", type=click.IntRange(1, dev_layout.SHARDS_MAX),
+    help="Number of shards. Keys that start with digits and small letters are spread evenly over them."
+    " Default: 1.",
+)  # fmt: skip
+@click.option(
+    "--split-at", multiple=True, metavar="KEY", help="Start a new shard at this key. May be repeated."
+)
+@click.option(
+    "--base-port", type=click.IntRange(1, 55_000),
+    help="Node i (from 0) listens on this port + i for gRPC, + 100 + i for HTTP, + 5000 + i for the direct"
+    " path and + 10000 + i for the other nodes. Default: 7400.",
+)  # fmt: skip
+@click.option(
+    "--data", "folder", type=click.Path(path_type=Path, file_okay=False), default=Path(".holdfast"),
+    show_default=True, help="Directory for data, configuration and logs. A later start reuses them.",
+)  # fmt: skip
+@click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
+@click.option("--fleet", "has_fleet", is_flag=True, help="Also run `holdfast simulate-devices`.")
+@output_option
+@click.pass_obj
+def dev(
+    options: Options,
+    nodes: int | None,
+    shards: int | None,
+    split_at: tuple[str, ...],
+    base_port: int | None,
+    folder: Path,
+    secure: bool,
+    has_fleet: bool,
+) -> None:
+    """Runs a cluster on this machine until Ctrl-C.
+
+    The number of nodes and the shards are fixed at the first start. A node that dies is restarted.
+    """
+    requirements.check()
+    with dev_layout.locked(folder):
+        requested = RequestedShape(
+            nodes, shards, tuple(parse_bytes(text) for text in split_at), base_port, secure
+        )
+        shape = dev_layout.resolve_shape(folder, requested)
+        if shape.base_port + dev_layout.PEER_OFFSET + shape.nodes > 65_535:
+            raise CommandError(
+                f"--base-port {shape.base_port} is too high: the nodes also need ports"
+                f" {dev_layout.PEER_OFFSET} above it"
+            )
+        if has_fleet and shape.secure:
+            raise click.UsageError(
+                "with rights, leave out --fleet and run `holdfast simulate-devices` with the token"
+            )
+        taken = dev_layout.ports_in_use(shape)
+        if taken:
+            raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
+        dev_layout.write(folder, shape)
+        if shape.secure:
+            dev_security.make_certificates(folder)
+        note(f"starting {count_text(shape.nodes, 'node')}, data in {folder} ...")
+        run(_supervise(options, folder, shape, has_fleet))
+    note("stopped")
+
+
+async def _supervise(options: Options, folder: Path, shape: Shape, has_fleet: bool) -> None:
+    beside: list[asyncio.Task[None]] = []  # cancelled when the event loop ends
+
+    async def ready() -> None:
+        secrets: dict[str, str | None] = {}
+        if shape.secure:
+            ca = dev_layout.certs_home(folder) / "ca.crt"
+            secrets = {"tls_ca": str(ca), "token": await dev_security.enable_rights(folder, shape)}
+        if options.is_json:
+            _print_json(shape, secrets)
+        else:
+            _print_welcome(folder, shape, secrets)
+        if has_fleet:
+            beside.append(asyncio.create_task(_run_fleet(shape)))
+
+    await supervisor.Supervisor(folder, shape, note).run(ready)
+
+
+async def _run_fleet(shape: Shape) -> None:
+    options = Options()
+    options.given = {"endpoints": ",".join(map(shape.address, shape.node_ids())), "timeout_s": 15}
+    try:
+        await simulate.simulate(options, simulate.NAMESPACE, fleet.Plan(), None)
+    except (HoldfastError, CommandError) as problem:
+        note(f"the fleet has stopped: {problem}")
+
+
+def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
+    nodes = [{"id": n, "address": shape.address(n), "http": shape.http(n)} for n in shape.node_ids()]
+    print_json_line(
+        {"cluster_id": shape.cluster_id, "nodes": nodes, "shards": len(shape.splits) + 1, **secrets}
+    )
+
+
+def _print_welcome(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> None:
+    endpoints = ",".join(shape.address(node) for node in shape.node_ids())
+    scheme = "https" if shape.secure else "http"
+    click.echo(f"cluster {shape.cluster_id} is ready")
+    for node in shape.node_ids():
+        log = dev_layout.node_home(folder, node) / "log"
+        click.echo(
+            f"  node {node}  gRPC {shape.address(node)}  HTTP {scheme}://{shape.http(node)}/metrics"
+            f"  log {log}"
+        )
+    if shape.splits:
+        click.echo(f"  {len(shape.splits) + 1} shards, split at {', '.join(map(bytes_text, shape.splits))}")
+    click.echo("try in another terminal:")
+    if shape.base_port != 7400:
+        click.echo(f"  export HOLDFAST_ENDPOINTS={endpoints}")
+    if secrets:
+        socket = shlex.quote(f"unix:{dev_layout.node_home(folder, 1) / 'data/admin.sock'}")
+        another = f"$(holdfast token create admin --endpoints {socket})"
+        click.echo(f"  export HOLDFAST_TLS_CA={shlex.quote(str(secrets['tls_ca']))}")
+        click.echo(f"  export HOLDFAST_TOKEN={secrets['token'] or another}")
+    last = shape.address(shape.nodes)
+    click.echo("  holdfast put device/17/brightness 80")
+    click.echo(f"  holdfast get device/17/brightness --endpoints {last}")
+    click.echo("  holdfast cluster status")
+    click.echo("Ctrl-C stops the cluster and keeps its data.")

@@ -1,0 +1,80 @@
+"""`holdfast serve`: runs one node in this process. The node's code is imported only here and in dev.py."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import click
+
+from holdfast_cli.commands import verb
+from holdfast_cli.server import requirements
+
+EXAMPLES = """
+# First start of a node: creates its data directory
+$ holdfast serve --config node-1.toml --init
+
+# All later starts
+$ holdfast serve --config node-1.toml
+
+# Add a node to a running cluster; the same command restarts it
+$ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --http 127.0.0.1:7510 --data ./node-4
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "serve", EXAMPLES)(serve)
+
+
+@click.option(
+    "--config", "file", type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="Configuration file (TOML), described in docs/reference/config.md. HOLDFAST_* environment variables"
+    " override it.",
+)  # fmt: skip
+@click.option("--init", is_flag=True, help="Create the node's data directory. First start only.")
+@click.option("--restore", is_flag=True, help="As --init, but serve only after `holdfast backup restore`.")
+@click.option("--join", metavar="ADDRESS", help="Join the cluster of the node at HOST:PORT.")
+@click.option("--address", metavar="ADDRESS", help="gRPC address, HOST:PORT.")
+@click.option(
+    "--advertise",
+    metavar="ADDRESS",
+    help="Address at which others reach the node, if it differs. With --join.",
+)
+@click.option("--http", metavar="ADDRESS", help="HTTP address for /metrics, /healthz and /readyz, HOST:PORT.")
+@click.option("--data", type=click.Path(path_type=Path, file_okay=False), help="Data directory.")
+@click.option("--zone", help="Failure domain.")
+@click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
+@click.option(
+    "--peer-port", type=click.IntRange(1, 65_535), help="Port for other nodes. Default: gRPC + 10000."
+)
+@click.option("--processes", type=click.IntRange(1, 64), help="Nodes to run, each on one core. Default: 1.")
+@click.option("--tls-ca", metavar="FILE", help="The CAs that sign the certificates of nodes and clients.")
+@click.option("--tls-cert", metavar="FILE", help="Certificate of this node.")
+@click.option("--tls-key", metavar="FILE", help="Its private key.")
+@click.option("--insecure", is_flag=True, help="Permit plaintext with other machines.")
+def serve(
+    file: Path | None, init: bool, join: str | None, address: str | None, advertise: str | None,
+    http: str | None, data: Path | None, zone: str | None, weight: int | None, peer_port: int | None,
+    tls_ca: str | None, tls_cert: str | None, tls_key: str | None, insecure: bool, restore: bool,
+    processes: int | None,
+) -> None:  # fmt: skip
+    """Runs a node, or several, until SIGTERM or Ctrl-C.
+
+    With --config the configuration file lists all nodes and names this one. With --join the cluster assigns
+    an id, which is stored in the data directory; an empty directory joins as a new node.
+    """
+    if file is None and join is None:
+        raise click.UsageError("give --config FILE, or --join ADDRESS with --address, --http and --data")
+    requirements.check()
+    from holdfast_node.__main__ import main
+
+    settings = {
+        "--config": file, "--join": join, "--address": address, "--advertise": advertise,
+        "--http-address": http, "--data-dir": data, "--zone": zone, "--weight": weight,
+        "--peer-port": peer_port, "--tls-ca": tls_ca, "--tls-cert": tls_cert, "--tls-key": tls_key,
+        "--processes": processes,
+    }  # fmt: skip
+    arguments = [text for name, value in settings.items() if value is not None for text in (name, str(value))]
+    flags = {"--init": init, "--restore": restore, "--insecure": insecure}
+    sys.exit(main([*arguments, *(name for name, is_given in flags.items() if is_given)]))

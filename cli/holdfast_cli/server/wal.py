@@ -1,0 +1,108 @@
+"""`holdfast wal dump|verify`: reads a node's write-ahead log without changing it, while it runs or not.
+
+Imports the replication package of the server, on Linux only. That part of it needs no extra.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note, noun, output_option, verb
+from holdfast_cli.output import count_text, print_json, print_json_line
+from holdfast_cli.server import requirements
+
+EXAMPLES = """
+# Check whether a node would start with this WAL
+$ holdfast wal verify ./.holdfast/node-1/data
+"""
+
+_DUMP = """
+# Print all records of the WAL, one per line
+$ holdfast wal dump ./.holdfast/node-1/data
+
+# Print the records of group 2 as JSON
+$ holdfast wal dump ./.holdfast/node-1/data --group 2 -o json
+"""
+
+_VERIFY = """
+# Exit code 0: a node would start with it; 1: it is damaged
+$ holdfast wal verify ./.holdfast/node-1/data
+"""
+
+FOLDER = "wal"
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "wal", "Reads the write-ahead log (WAL) of a node.", EXAMPLES)
+    verb(group, "dump", _DUMP)(dump)
+    verb(group, "verify", _VERIFY)(verify)
+
+
+def data_argument(function: Callable[..., Any]) -> Callable[..., Any]:
+    """DATA: a node's data directory."""
+    return click.argument("data", type=click.Path(path_type=Path, exists=True, file_okay=False))(function)
+
+
+def _open(data: Path) -> tuple[Any, Any]:
+    """The module that reads WALs, and the disk for it. Raises CommandError."""
+    requirements.check_system()
+    from holdfast_raft.platform.file_disk import ReadOnlyDisk
+    from holdfast_raft.wal import inspect as wal_inspect
+
+    if not (data / FOLDER).is_dir():
+        raise CommandError(f"{data} is not a node's data directory: it has no directory {FOLDER!r}")
+    return wal_inspect, ReadOnlyDisk(data)
+
+
+@data_argument
+@click.option("--group", type=int, help="Only records of this group.")
+@output_option
+@click.pass_obj
+def dump(options: Options, data: Path, group: int | None) -> None:
+    """Prints the records of a node's WAL.
+
+    DATA is the node's data directory. Segments are printed from the oldest on, including records that later
+    ones have superseded. Columns: segment, offset, sequence number, kind, group, fields.
+    """
+    inspect, disk = _open(data)
+    for line in inspect.dump(disk):
+        if group is not None and line.group != group:
+            continue
+        if options.is_json:
+            print_json_line({**line._asdict(), "fields": dict(line.fields)})
+            continue
+        fields = " ".join(f"{name}={value}" for name, value in line.fields.items())
+        click.echo(f"{line.segment}\t{line.offset}\t{line.lsn}\t{line.kind}\t{line.group}\t{fields}")
+
+
+@data_argument
+@output_option
+@click.pass_context
+def verify(ctx: click.Context, data: Path) -> None:
+    """Checks a node's WAL for damage.
+
+    Reads the whole WAL in the data directory DATA, as a start of the node does. Exit code 1: the node would
+    refuse to start.
+    """
+    inspect, disk = _open(data)
+    result = inspect.verify(disk)
+    if ctx.obj.is_json:
+        names = ("damage", "segments", "records", "groups", "last_lsn", "synced_to", "torn")
+        print_json({"ok": result.ok, **{name: getattr(result, name) for name in names}})
+    elif result.ok:
+        click.echo(
+            f"ok: {count_text(result.records, 'record')} of {count_text(result.groups, 'group')} in"
+            f" {count_text(result.segments, 'segment')}, synced up to record {result.synced_to} of"
+            f" {result.last_lsn}"
+        )
+        if result.torn:
+            note(f"the next start removes an incomplete record at the end: {result.torn}")
+    else:
+        click.echo(f"damaged: {result.damage}")
+    if not result.ok:
+        ctx.exit(EXIT_ERROR)

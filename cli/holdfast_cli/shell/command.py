@@ -1,0 +1,68 @@
+"""`holdfast shell`: chooses between the prompt and a script on stdin."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+from holdfast._shared.distribution import install_command
+
+from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, verb
+
+if TYPE_CHECKING:
+    from holdfast_cli.shell.interpreter import Interpreter
+
+EXAMPLES = """
+# Type commands without `holdfast` before them; Tab completes, Ctrl-D leaves
+$ holdfast shell
+
+# Start in a namespace of another cluster
+$ holdfast shell --endpoints 10.0.0.1:7400 -n sessions
+
+# Run the commands in a file, one a line; the exit code is that of the first one that failed
+$ holdfast shell < commands.txt
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "shell", EXAMPLES)(shell)
+
+
+@cluster_options
+@namespace_option
+@click.option(
+    "--session", "session_file", type=click.Path(path_type=Path, dir_okay=False),
+    help="Keep a session in this file, for all commands of the shell.",
+)  # fmt: skip
+@click.option("--stop-on-error", is_flag=True, help="End a script at the first command that fails.")
+@click.pass_context
+def shell(ctx: click.Context, namespace: str, session_file: Path | None, stop_on_error: bool) -> None:
+    """Runs commands at a prompt, over one connection.
+
+    `use NAMESPACE` changes the namespace, `help` lists the commands. Ctrl-C ends a command, not the shell. If
+    stdin is not a terminal, it is read as a script.
+
+    The history of the prompt is kept in ~/.local/state/holdfast/history, which only you can read. A line
+    that starts with a space is left out.
+    """
+    from holdfast_cli.shell.interpreter import Interpreter  # late: it loads the client
+
+    interpreter = Interpreter(ctx.find_root().command, ctx.ensure_object(Options), namespace, session_file)
+    with interpreter:
+        if sys.stdin.isatty() and sys.stdout.isatty():
+            _prompt()(interpreter)
+        else:
+            ctx.exit(interpreter.run_script(sys.stdin, stop_on_error=stop_on_error))
+
+
+def _prompt() -> Callable[[Interpreter], None]:
+    """Loads prompt_toolkit, which scripts do not need."""
+    try:
+        from holdfast_cli.shell.prompt import run_prompt
+    except ModuleNotFoundError as problem:
+        raise CommandError(f"{problem.name} is not installed: {install_command('cli')}") from None
+    return run_prompt

@@ -1,0 +1,94 @@
+"""The connection that the commands of a shell share.
+
+Invariant: everything that uses it runs on one event loop, which also runs while the shell waits for input.
+So the connection stays alive, and completion can use it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from holdfast._connect import Connecting
+from holdfast._session.session import Session
+from holdfast.client import Client
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.types import Level
+
+from holdfast_cli.commands import Options
+
+T = TypeVar("T")
+
+
+class BorrowedClient(Client):
+    """A client for one command. Closing it leaves the connection open."""
+
+    async def aclose(self) -> None:
+        """The shell closes the connection."""
+
+
+class SharedConnection:
+    """Connects to the shell's cluster when the first command needs it."""
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._runner = asyncio.Runner()
+        self._client: Client | None = None
+        self._connecting = asyncio.Lock()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine to its end. Ctrl-C cancels it and raises KeyboardInterrupt."""
+        return self._runner.run(work)
+
+    def connect(self, endpoints: str, **settings: Any) -> Connecting:
+        """Takes the place of `holdfast.connect`. Other endpoints or credentials get their own connection."""
+        own = self._options.credentials
+        credentials = {name: settings.pop(name, value) for name, value in own.items()}
+        if endpoints != self._options.endpoints or credentials != own:
+            return self._options.connect(endpoints, **settings, **credentials)
+        return Connecting(self._borrow(**settings))
+
+    async def _borrow(
+        self, *, namespace: str, level: Level, timeout_s: float, session: bytes | None = None, name: str = ""
+    ) -> Client:
+        own = await self.client(timeout_s, name)
+        client = BorrowedClient(
+            own._backend, own._watches, namespace=namespace, level=level, timeout_s=timeout_s
+        )
+        if session is not None:
+            client.merge_token(session)
+        return client
+
+    async def client(self, timeout_s: float, name: str = "holdfast shell") -> Client:
+        """The open client. Connects again if it has lost all nodes. Raises HoldfastError if none answers."""
+        async with self._connecting:
+            if self._client is not None and _is_lost(self._client):
+                await self._close()
+            if self._client is None:
+                self._client = await self._options.connect(
+                    self._options.endpoints,
+                    namespace=DEFAULT_NAMESPACE,
+                    level=Level.LINEARIZABLE,
+                    timeout_s=timeout_s,
+                    session=None,
+                    name=name,
+                    **self._options.credentials,
+                )
+            return self._client
+
+    async def _close(self) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            await client.aclose()
+
+    def close(self) -> None:
+        """Closes the connection and the event loop."""
+        self._runner.run(self._close())
+        self._runner.close()
+
+
+def _is_lost(client: Client) -> bool:
+    """Whether all nodes are gone. A new client also accepts a cluster that was rebuilt at their addresses."""
+    session = client._backend
+    return isinstance(session, Session) and not session.streams.ready()

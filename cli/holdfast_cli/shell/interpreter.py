@@ -1,0 +1,222 @@
+"""Runs the lines of a shell: the commands of the command line, and `use`, `help` and `exit`.
+
+A line is split like a line of sh, without variables, patterns and pipes. A failed command prints its error,
+and the shell continues.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, Self, TextIO
+
+import click
+from holdfast.types import Level
+
+from holdfast_cli.commands import EXIT_USAGE, Options, note, run
+from holdfast_cli.shell.connection import SharedConnection
+
+# Command -> why it is not for the shell.
+ELSEWHERE: Final = {
+    "completion": "it prints a script for bash, zsh or fish",
+    "dev": "it runs until Ctrl-C",
+    "serve": "it runs until Ctrl-C",
+    "shell": "this is one",
+}
+BUILT_IN: Final = {
+    "exit": "Leaves the shell, as Ctrl-D does.",
+    "quit": "The same.",
+    "help": "Lists the commands. `help get` explains one.",
+    "use": "Changes the namespace of the following commands: `use sessions`.",
+}
+# JSON and Windows paths outside of quotes, in a line whose quoted parts are cut to their first character.
+_MANGLED: Final = re.compile(r'[{\[,]"|(?<!\\)\\\w')
+_QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""")
+_OPERATORS: Final = frozenset(("|", ">", ">>", "<", "&&", "||", ";", "&"))
+
+
+class Interpreter:
+    """The state of a shell: its connection, namespace and session. Use it in a `with` statement."""
+
+    def __init__(
+        self, root: click.Command, options: Options, namespace: str, session_file: Path | None = None
+    ) -> None:
+        self.root = root
+        self.namespace = namespace
+        self.is_over = False
+        self.connection = SharedConnection(options)
+        self._options = options
+        self._session_file = session_file
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.connection.close()
+
+    @property
+    def cluster(self) -> str:
+        """The cluster's name in the prompt: its first endpoint."""
+        return self._options.endpoints.split(",")[0].strip()
+
+    # ---- lines ----
+
+    def run_script(self, lines: TextIO, *, stop_on_error: bool = False) -> int:
+        """Runs every line. Returns the exit code of the first command that failed, or 0."""
+        first_failure = 0
+        with open(os.devnull) as nothing:  # noqa: PTH123 - commands must not read the rest of the script
+            sys.stdin = nothing
+            try:
+                for number, line in enumerate(iter(lines.readline, ""), 1):
+                    code = self.run_line(line)
+                    if code:
+                        is_json = self._options.is_json
+                        failed = f"line {number} failed (exit code {code})"
+                        note(json.dumps({"line": number, "exit_code": code}) if is_json else failed)
+                        first_failure = first_failure or code
+                    if self.is_over or (code and stop_on_error):
+                        break
+            finally:
+                sys.stdin = lines
+        return first_failure
+
+    def run_line(self, line: str) -> int:
+        """Runs one line and returns its exit code. Prints what is wrong with it."""
+        try:
+            words = _split(line)
+        except ValueError as problem:
+            note(f"Error: {problem}")
+            return EXIT_USAGE
+        if not words:
+            return 0
+        name, arguments = words[0], words[1:]
+        if name in BUILT_IN:
+            with click.Context(self.root, obj=self.options()):
+                return self._run_safely(lambda: self._run_built_in(name, arguments))
+        if name in ELSEWHERE:
+            note(f"Error: run `holdfast {name}` outside of the shell: {ELSEWHERE[name]}")
+            return EXIT_USAGE
+        return self._run(words)
+
+    def _run_built_in(self, name: str, arguments: list[str]) -> None:
+        if name == "use":
+            self._use(arguments)
+        elif name == "help":
+            self._help(arguments)
+        else:
+            self.is_over = True
+
+    def _run(self, words: list[str]) -> int:
+        if self._options.is_json:
+            words = ["-o", "json", *words]  # typed, so that errors are JSON too
+        return self._run_safely(
+            lambda: self.root.main(
+                words, prog_name="holdfast", obj=self.options(), default_map=self.defaults(words)
+            )
+        )
+
+    @staticmethod
+    def _run_safely(work: Any) -> int:
+        """Runs a command that ends the process on its own, and returns the exit code."""
+        try:
+            work()
+        except SystemExit as end:
+            return end.code if isinstance(end.code, int) else int(end.code is not None)
+        except click.ClickException as problem:
+            problem.show()
+            return problem.exit_code
+        except KeyboardInterrupt:
+            note("interrupted")
+            return 1
+        return 0
+
+    # ---- what commands get ----
+
+    def options(self) -> Options:
+        """The options of the shell, for one command: an option in the line changes only this copy."""
+        options = Options(self.connection.connect)
+        options.given = {name: getattr(self._options, name) for name in ("endpoints", "output", "timeout_s")}
+        if not isinstance(tls := self._options.tls, bool):
+            options.given |= {f"tls_{field}": value for field, value in tls._asdict().items()}
+        options.given["api_token"] = self._options.credentials["api_token"]
+        options.run_coroutine = self.connection.run
+        return options
+
+    def defaults(self, words: Sequence[str]) -> dict[str, Any]:
+        """The `default_map` of click: namespace and session for the command in these words."""
+        command, path = self.root, list[str]()
+        context = click.Context(command)
+        for word in words:
+            found = command.get_command(context, word) if isinstance(command, click.Group) else None
+            if found is not None:
+                command = found
+                path.append(word)
+        options = {param.name: param for param in command.params if isinstance(param, click.Option)}
+        values: dict[str, Any] = {}
+        if "namespace" in options and options["namespace"].callback is not None:  # not that of a filter
+            values["namespace"] = self.namespace
+        if "session_file" in options and self._session_file is not None:
+            values["session_file"] = self._session_file
+        for name in reversed(path):
+            values = {name: values}
+        return values
+
+    # ---- built-in commands ----
+
+    def _help(self, words: list[str]) -> None:
+        if words and words[0] in BUILT_IN:
+            click.echo(BUILT_IN[words[0]])
+        elif words:
+            self._run([*words, "--help"])
+        else:
+            commands = self.root.shell_complete(click.Context(self.root), "")
+            lines = {item.value: item.help or "" for item in commands if item.value not in ELSEWHERE}
+            formatter = click.HelpFormatter()
+            formatter.write_dl(sorted((lines | BUILT_IN).items()))
+            click.echo(formatter.getvalue().rstrip("\n"))
+
+    def _use(self, words: list[str]) -> None:
+        if len(words) > 1:
+            raise click.UsageError("write one namespace: use NAMESPACE")
+        if words:
+            run(self._check_namespace(words[0]))
+            self.namespace = words[0]
+        note(f"namespace {self.namespace}")
+
+    async def _check_namespace(self, name: str) -> None:
+        """Raises HoldfastError if the cluster does not have it."""
+        options = self.options()
+        async with options.connect(
+            options.endpoints, namespace=name, level=Level.ANY, timeout_s=options.timeout_s
+        ) as client:
+            await client.get("any key")
+
+
+def _split(line: str) -> list[str]:
+    """The words of a line; none for a comment. Raises ValueError."""
+    if line.lstrip().startswith("#"):
+        return []
+    try:
+        words = shlex.split(line)
+    except ValueError as problem:
+        text = str(problem).lower()
+        raise ValueError(f"{text}: quote the whole word, or write \\ before a single quote") from None
+    if found := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
+        lost = "backslashes" if found[0][0] == "\\" else "quotes"
+        raise ValueError(
+            f"a word would lose its {lost}: write it in single quotes, as '{{\"a\": 1}}' or 'C:\\x'"
+        )
+    if operators := _OPERATORS.intersection(_QUOTED.sub("_", line).split()):
+        operator = min(operators)
+        raise ValueError(
+            f"this shell has no {operator}: quote it, or run `holdfast ...` outside of the shell"
+        )
+    return words[1:] if words[:1] == ["holdfast"] else words

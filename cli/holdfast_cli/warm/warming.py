@@ -1,0 +1,93 @@
+"""Writes the pages of a source at a limited rate, and keeps its position.
+
+Invariant: the saved position is never behind a row that has no outcome. It waits before it reads a page, not
+between reading and writing, so that rows are as new as they can be.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+from pathlib import Path
+from typing import Any, Final
+
+from holdfast.client import Client
+from holdfast.errors import ConditionFailedError, InvalidError, UnknownOutcomeError
+from holdfast.patterns._values import jittered
+
+from holdfast_cli.commands import CommandError, note
+from holdfast_cli.data.state_files import read_state, write_state
+from holdfast_cli.files.rows import BadRow, Row
+from holdfast_cli.warm.sources import Pages
+
+JITTER: Final = 0.1
+PAGE_ROWS_MAX: Final = 200
+SAVE_S: Final = 1.0
+NOTE_EVERY: Final = 10  # saves
+BAD_SHOWN: Final = 10
+
+
+class Warming:
+    """job: what is read and where it goes; a state file of another job is refused."""
+
+    def __init__(self, rate: int, ttl_ms: int, stale_ms: int, state: Path | None, job: str) -> None:
+        self.counts = {"added": 0, "present": 0, "bad": 0}
+        self.page_rows = max(1, min(PAGE_ROWS_MAX, rate // 20))
+        self.position: Any = None
+        self._rate, self._ttl_ms, self._stale_ms, self._state = rate, ttl_ms, stale_ms, state
+        self._job = hashlib.sha256(job.encode()).hexdigest()
+        if saved := read_state(state) if state is not None else None:
+            try:
+                self.position = json.loads(saved)[self._job]
+            except (ValueError, LookupError, TypeError):
+                message = f"{state} is not of this source and target, or the file has changed: remove it"
+                raise CommandError(message) from None
+
+    async def run(self, client: Client, pages: Pages) -> None:
+        loop, saves = asyncio.get_running_loop(), 0
+        due = save_at = loop.time()
+        async for rows, position in pages:
+            for outcome in await asyncio.gather(
+                *(self._add(client, row) for row in rows), return_exceptions=True
+            ):
+                if outcome is not None:
+                    raise outcome
+            self.position, now = position, loop.time()
+            if now >= save_at:
+                save_at, saves = now + SAVE_S, saves + 1
+                self.save()
+                if not saves % NOTE_EVERY:
+                    note(self.summary())
+            due = max(now, due + len(rows) / self._rate)
+            await asyncio.sleep(due - now)
+        if self._state is not None:
+            self._state.unlink(missing_ok=True)
+        self.position = None
+
+    async def _add(self, client: Client, row: Row | BadRow) -> None:
+        if isinstance(row, BadRow):
+            self._skip(f"line {row.line}: {row.problem}" if row.line else row.problem)
+            return
+        ttl_ms = row.ttl_ms or (self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms)
+        try:
+            await client.put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
+            self.counts["added"] += 1
+        except (ConditionFailedError, UnknownOutcomeError) as problem:
+            if not problem.revision:
+                raise
+            self.counts["present"] += 1
+        except InvalidError as problem:
+            self._skip(f"{row.key[:80]!r}: {problem.message}")
+
+    def _skip(self, why: str) -> None:
+        self.counts["bad"] += 1
+        if self.counts["bad"] <= BAD_SHOWN:
+            note(f"skipped {why}")
+
+    def save(self) -> None:
+        if self._state is not None and self.position is not None:
+            write_state(self._state, json.dumps({self._job: self.position}).encode())
+
+    def summary(self) -> str:
+        return "{added} added, {present} already there, {bad} skipped".format(**self.counts)

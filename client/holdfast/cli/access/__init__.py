@@ -1,7 +1,0 @@
-"""Verbs about who may do what, and who did it: auth, user, role, token, history."""
-
-from __future__ import annotations
-
-from holdfast.cli.lazy import load_on_use
-
-load_on_use(__name__, "auth", "history", "role", "token", "user")

@@ -1,7 +1,0 @@
-"""`holdfast certs`: a private certificate authority in a folder."""
-
-from __future__ import annotations
-
-from holdfast.cli.lazy import load_on_use
-
-load_on_use(__name__, "authority", "command")

@@ -1,7 +1,0 @@
-"""`holdfast warm`: fills a cache from a database, a file or another cluster."""
-
-from __future__ import annotations
-
-from holdfast.cli.lazy import load_on_use
-
-load_on_use(__name__, "command", "database", "sources", "warming")

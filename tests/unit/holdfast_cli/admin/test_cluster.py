@@ -1,0 +1,74 @@
+"""holdfast_cli.admin.cluster: `cluster status` and `cluster health`."""
+
+from __future__ import annotations
+
+from holdfast.errors import Reason
+from holdfast.v1 import placement_pb2 as pb
+
+from tests.unit.holdfast_cli.console import Console, ScriptedPlacement, serving, shard
+from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
+
+UP = pb.Node.STATE_UP
+
+
+def test_status_shows_running_plans():
+    """A line on stderr, and the plans in the JSON."""
+    service = ScriptedAdmin(
+        [shard()], [pb.Node(id=1, state=UP)], ListPlans=pb.ListPlansResponse(plans=[plan()])
+    )
+    with serving(service) as address:
+        result = Console().run("cluster", "status", "--endpoints", address)
+        fields = Console().json("cluster", "status", "--endpoints", address)
+
+    assert "1 plan running" in result.stderr
+    assert [entry["id"] for entry in fields["plans"]] == [7]
+    assert set(fields) == {"cluster_id", "epoch", "nodes", "shards", "placement", "plans", "unanswered"}
+
+
+def test_status_of_an_older_server_has_no_plans():
+    """The JSON has null for the plans; it is not an error."""
+    with serving(ScriptedPlacement([shard()], [pb.Node(id=1, state=UP)], [])) as address:
+        assert Console().json("cluster", "status", "--endpoints", address)["plans"] is None
+
+
+def test_health_of_a_cluster_that_does_not_answer_is_exit_code_1():
+    """The command prints a sentence and exits with 1."""
+    with serving(ScriptedPlacement([], [], [])) as address:
+        pass
+
+    result = Console().run("cluster", "health", "--endpoints", address)
+
+    assert (result.exit_code, "no endpoint answers" in result.stderr) == (1, True)
+
+
+def test_status_never_shows_a_wrong_figure_for_a_node_that_does_not_answer():
+    """Sizes that only this node knows are null, the sum says "at least", and the node is named."""
+    known = pb.ReplicaStatus(
+        shard=shard(2, b"", b"m"), role=pb.ReplicaStatus.ROLE_LEADER, has_quorum=True, keys=7, bytes=700
+    )
+    only_on_2 = shard(3, b"m")
+    del only_on_2.replicas[2], only_on_2.replicas[0]
+    service = ScriptedAdmin([known.shard, only_on_2], [], [known], ListPlans=pb.ListPlansResponse())
+    with serving(service) as address:
+        service._nodes = [
+            pb.Node(id=1, address=address, state=UP),
+            pb.Node(id=2, address="127.0.0.1:1", state=UP),
+        ]
+        text = Console().run("cluster", "status", "--endpoints", address)
+        fields = Console().json("cluster", "status", "--endpoints", address)
+
+    assert "1 of 2 nodes up, 2 shards, at least 7 keys, 700 B (1 shard not known)" in text.stderr
+    assert "node 2 (127.0.0.1:1) refuses connections" in text.stderr
+    assert fields["unanswered"] == [2]
+    assert [(row["keys"], row["leader"], row["unanswered"]) for row in fields["shards"]] == [
+        (7, 1, [2]), (None, None, [2]),
+    ]  # fmt: skip
+
+
+def test_status_works_without_a_leader_of_the_placement_group():
+    """Only it knows the running plans."""
+    service = ScriptedAdmin([shard()], [pb.Node(id=1, state=UP)], ListPlans=refusal(Reason.NO_QUORUM))
+    with serving(service) as address:
+        result = Console().run("cluster", "status", "--endpoints", address)
+
+    assert (result.exit_code, "running plans are not known" in result.stderr) == (0, True)

@@ -1,0 +1,194 @@
+"""holdfast_cli.admin.problems: one sentence for each problem, and none for a healthy cluster."""
+
+from __future__ import annotations
+
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Replica, Shard
+from holdfast_cli.admin.problems import find_problems, plan_problems, skew_problems, spread_problems
+from holdfast_cli.placement.client import NodeFacts, ReplicaFacts
+from holdfast_cli.placement.overview import Overview
+from holdfast_cli.placement.plans import PlanFacts
+
+SHARD = Shard("default", KeyRange(b"", b""), 2, 1, tuple(Replica(n, f"h:{n}") for n in (1, 2, 3)), 1)
+
+
+def node(number, state="up", offset=0):
+    return NodeFacts(number, f"h:{number}", f"h:1{number}", "", state, 100 + number, "0.1.0", offset)
+
+
+def replica(number, role="follower", applied=10, digest="aa", *, quorum=True, stopped=""):
+    return ReplicaFacts(
+        number, SHARD, role, 3, 10, applied, 10, 10, 0, quorum, digest, 5, 4, 400, stopped
+    )  # fmt: skip
+
+
+def problems_of(nodes, replicas, group=None, of_group=(), unanswered=None):
+    return find_problems(
+        Overview("test", 1, [SHARD], nodes, [*replicas, *of_group], group, {**(unanswered or {})})
+    )
+
+
+HEALTHY = [replica(1, "leader"), replica(2), replica(3)]
+NODES = [node(1), node(2), node(3)]
+
+
+def test_a_healthy_cluster_has_no_problems():
+    """All nodes are up, and the shard has a leader and a quorum."""
+    assert list(problems_of(NODES, HEALTHY)) == []
+
+
+def test_each_problem_is_one_sentence():
+    """A node that is down, a wrong clock, no leader, no quorum, a stopped replica and a lagging one."""
+    down = list(
+        problems_of([node(1), node(2, "down"), node(3, offset=-900)], HEALTHY, unanswered={2: "is gone"})
+    )
+    headless = list(problems_of(NODES, [replica(2), replica(3)]))
+    alone = list(problems_of(NODES, [replica(1, "leader", quorum=False), replica(2, stopped="damage")]))
+    behind = list(problems_of(NODES, [replica(1, "leader"), replica(2, applied=-20_000)]))
+
+    assert [text.split()[0:4] for text in down] == [
+        ["node", "2", "(h:2)", "is"],
+        ["the", "clock", "of", "node"],
+    ]
+    assert "has no leader" in headless[0]
+    assert "has no quorum" in alone[0]
+    assert "has stopped: damage" in alone[1]
+    assert "20010 log entries behind" in behind[0]
+
+
+def test_the_placement_group_is_checked_like_a_shard():
+    """Its replicas only count for itself, and a stopped one is reported."""
+    group = SHARD._replace(namespace="", group=9)
+    own = [entry._replace(shard=group) for entry in HEALTHY]
+    stopped = [*own[:2], own[2]._replace(role="stopped", stopped_because="damage")]
+
+    assert list(problems_of(NODES, HEALTHY, group, own)) == []
+    assert list(problems_of(NODES, HEALTHY, group, stopped)) == [
+        "the replica of placement group 9 on node 3 has stopped: damage"
+    ]
+    assert list(problems_of(NODES, HEALTHY, group)) == [
+        "placement group 9 has no leader: until it has one, no plan continues and no node can join"
+    ]
+
+
+def test_an_expected_node_is_not_down():
+    """It is registered and has not joined yet."""
+    expected = node(4, "down")._replace(expected=True)
+
+    assert list(problems_of([*NODES, expected], HEALTHY)) == []
+
+
+def in_zones(*zones):
+    return [node(number)._replace(zone=zone) for number, zone in enumerate(zones, 1)]
+
+
+def test_replicas_should_use_as_many_zones_as_possible():
+    """Two of three possible zones are a problem. Two of two are not."""
+    crowded = in_zones("a", "a", "b", "c")
+
+    assert list(spread_problems(SHARD, crowded)) == [
+        "the replicas of shard 2 (nodes 1,2,3) use 2 of 3 possible zones"
+    ]
+    assert list(spread_problems(SHARD, in_zones("a", "b", "c"))) == []
+    assert list(spread_problems(SHARD, in_zones("a", "a", "b"))) == []
+    assert list(spread_problems(SHARD, in_zones("", "", ""))) == []
+
+
+def test_a_zone_without_a_usable_node_is_not_possible():
+    """Its only node is draining, down, expected or has weight 0."""
+    for hindered in ({"draining": True}, {"state": "down"}, {"weight": 0}, {"expected": True}):
+        nodes = in_zones("a", "a", "b", "c")
+        nodes[3] = nodes[3]._replace(**hindered)
+
+        assert list(spread_problems(SHARD, nodes)) == []
+
+
+def test_replicas_should_use_different_hosts():
+    """Two nodes on one host count once."""
+    nodes = [node(n)._replace(address=f"{host}:740{n}") for n, host in enumerate("aabc", 1)]
+
+    assert list(spread_problems(SHARD, nodes)) == [
+        "the replicas of shard 2 (nodes 1,2,3) use 2 of 3 possible hosts"
+    ]
+
+
+def test_a_plan_is_overdue_after_ten_minutes_unless_it_has_ended():
+    """The sentence includes the plan's progress."""
+    old = PlanFacts(7, "move", "prepare", (SHARD,), (), "", "waits for node 4", 1, 0)
+
+    assert list(
+        plan_problems([old, old._replace(created_ms=500_000), old._replace(phase="done")], 720_001)
+    ) == ["plan 7 (move) has been running for 12 min: prepare: waits for node 4"]
+
+
+def led_by(*leaders, size=100):
+    """One shard for each leader, all of them on nodes 1 to 3."""
+    shards = [SHARD._replace(group=group) for group in range(len(leaders))]
+    replicas = [
+        replica(leader, "leader")._replace(shard=shard, bytes=size)
+        for shard, leader in zip(shards, leaders, strict=True)
+    ]
+    return shards, replicas
+
+
+def test_an_unbalanced_number_of_leaders_is_a_problem():
+    """Only with ten shards per node or more, and a difference of one leader is allowed."""
+    even = led_by(*[1, 2, 3] * 10)
+    nearly = led_by(*[1, 2, 3] * 9, 1, 1, 2)
+    far = led_by(*[1] * 20, *[2, 3] * 5)
+    few = led_by(*[1] * 6)
+
+    assert list(skew_problems(even[0], NODES, even[1], 10)) == []
+    assert list(skew_problems(nearly[0], NODES, nearly[1], 10)) == []
+    assert list(skew_problems(few[0], NODES, few[1], 10)) == []
+    assert list(skew_problems(far[0], NODES, far[1], 10)) == [
+        "node 1 leads 20 shards; its share is 10",
+        "node 2 leads 5 shards; its share is 10",
+        "node 3 leads 5 shards; its share is 10",
+    ]
+
+
+def test_a_share_is_proportional_to_the_weight():
+    """A node of half the weight leads half as many shards."""
+    nodes = [node(1), node(2), node(3)._replace(weight=50)]
+    shards, replicas = led_by(*[1, 2] * 12, *[3] * 6)
+
+    assert [text for text in skew_problems(shards, nodes, replicas, 10) if "leads" in text] == []
+
+
+def test_an_unbalanced_amount_of_data_is_a_problem():
+    """All shards are on two of three nodes, and the third stores nothing."""
+    shards, replicas = led_by(*[1, 2] * 15, size=1 << 20)
+    two = tuple(Replica(n, f"h:{n}") for n in (1, 2))
+    shards = [shard._replace(replicas=two) for shard in shards]
+
+    assert [text for text in skew_problems(shards, NODES, replicas, 10) if "stores" in text] == [
+        "node 1 stores 30.0 MiB; its share is 20.0 MiB",
+        "node 2 stores 30.0 MiB; its share is 20.0 MiB",
+        "node 3 stores 0 B; its share is 20.0 MiB",
+    ]
+
+
+def test_a_leader_that_only_this_command_cannot_reach_is_no_missing_leader():
+    """Its followers are in contact with it, so the shard serves. The node itself is reported."""
+    followers = [replica(2), replica(3)]
+    found = list(problems_of(NODES, followers, unanswered={1: "did not answer within 2 s"}))
+
+    assert found == ["node 1 (h:1) did not answer within 2 s"]
+
+
+def test_a_shard_whose_majority_does_not_answer_has_no_known_leader():
+    """The sentence names the nodes, because this command cannot know more."""
+    alone = replica(3, "candidate", quorum=False)
+    nodes = [node(1, "down"), node(2, "down"), node(3)]
+    found = list(problems_of(nodes, [alone], unanswered={1: "is gone", 2: "is gone"}))
+
+    assert found[:2] == ["node 1 (h:1) is down", "node 2 (h:2) is down"]
+    assert "has no known leader: 2 of its 3 replicas do not answer (nodes 1, 2)" in found[2]
+
+
+def test_a_node_that_answers_is_not_down():
+    """Only the connection between it and the node that reports it is broken."""
+    found = list(problems_of([node(1), node(2, "down"), node(3)], HEALTHY))
+
+    assert found == ["node 2 (h:2) answers, but another node has no connection to it"]

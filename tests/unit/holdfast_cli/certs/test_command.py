@@ -1,0 +1,60 @@
+"""`holdfast certs`, on real files."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from holdfast_cli.app import root
+
+
+def certs(line):
+    return CliRunner().invoke(root, ["certs", *line.split()], catch_exceptions=False)
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for line in ("ca --days 10", "node --id 1 A.example.com ::1", "client me"):
+        assert certs(line).exit_code == 0
+
+
+def test_a_ca_is_retired_only_after_its_certificates_were_renewed():
+    """Names and hosts stay."""
+    certs("ca --rotate")
+    assert "an earlier CA has signed me.crt, node-1.crt" in certs("ca --retire").stderr
+    certs("renew")
+    certs("ca --retire")
+
+    ca, me, node = json.loads(certs("show -o json").stdout)
+    assert (node["name"], node["hosts"]) == ("holdfast-node-1", ["a.example.com", "::1"])
+    assert me["issuer"] == node["issuer"] == ca["name"]
+
+
+def test_keys_are_private_and_no_certificate_outlives_its_ca():
+    """Its date would promise too much."""
+    assert {file.stat().st_mode & 0o777 for file in Path("certs").glob("*.key")} == {0o600}
+    assert len({row["valid_until"] for row in json.loads(certs("show -o json").stdout)}) == 1
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("ca", "already has a CA"),
+        ("client me", "--replace"),
+        ("client ca --replace", "is not 'ca'"),
+        ("client ../x", "a name has"),
+        ("client holdfast-node", "are for nodes"),
+        ("node --id 1 --replace host:7400", "without a port"),
+        ("node 10.0.0.256", "no host name or IP address"),
+        ("show certs/me.key", "has no certificate"),
+    ],
+)
+def test_a_mistake_changes_no_file(line, cause):
+    """And names its cause."""
+    before = {file: file.read_bytes() for file in Path("certs").iterdir()}
+
+    assert cause in certs(line).stderr
+    assert {file: file.read_bytes() for file in Path("certs").iterdir()} == before

@@ -1,0 +1,115 @@
+"""holdfast_cli.data.load: writes rows, reports errors by line, and exits with the most serious outcome."""
+
+from __future__ import annotations
+
+from holdfast.errors import Reason
+from holdfast.types import Outcome
+
+from tests.unit.holdfast_cli.console import Console
+
+ROWS = "".join(f'{{"key":"k{i}","value":"{i}"}}\n' for i in range(5))
+
+
+def test_the_cluster_has_the_keys_of_the_file(tmp_path):
+    """Keys, values and times to live. stdout stays empty."""
+    console = Console()
+    (tmp_path / "fleet").write_text("Key;Value;TTL\na;1;60\nb;2;\n")
+
+    result = console.run("load", str(tmp_path / "fleet"))
+
+    assert (result.exit_code, result.stdout) == (0, "")
+    assert "loaded 2 rows" in result.stderr
+    assert console.json("get", "a")["ttl_ms"] == 60_000
+
+
+def test_a_copy_of_a_namespace_is_equal():
+    """`scan -o json` prints what `load` reads: bytes, empty values, text like base64:, times to live."""
+    console = Console()
+    for key, value, *ttl in (("a", "1", "--ttl", "1h"), ("base64:/w==", "base64:AP8="), (" b ", "")):
+        console.run("put", key, value, *ttl)
+    console.run("put", "c", "--file", "-", stdin="base64:AP8=")
+    scanned = console.run("scan", "-o", "json").stdout
+
+    result = console.run("load", "-n", "copy", "-", stdin=scanned)
+
+    assert (result.exit_code, "loaded 4 rows" in result.stderr) == (0, True), result.stderr
+    assert console.run("scan", "-n", "copy").stdout == console.run("scan").stdout
+
+
+def test_a_bad_line_does_not_stop_the_others():
+    """Exit code 1, with the line number. All readable lines are loaded."""
+    console = Console()
+
+    result = console.run("load", "-", "-o", "json", stdin=ROWS + "nope\n" + ROWS)
+
+    assert result.exit_code == 1
+    assert "line 6: not JSON" in result.stderr
+    assert '"loaded": 10' in result.stdout
+
+
+def test_the_most_serious_outcome_is_the_exit_code():
+    """Unknown, then refused, then unreadable."""
+    console = Console()
+    console.fake.fail_next("put", Reason.BUSY)
+    refused = console.run("load", "-", stdin=ROWS + "nope\n")
+    console.fake.fail_next("put", Reason.BUSY)
+    console.fake.fail_next("put", Outcome.UNKNOWN)
+    unknown = console.run("load", "-", stdin=ROWS)
+
+    assert (refused.exit_code, unknown.exit_code) == (3, 4)
+    assert "1 with unknown outcome" in unknown.stderr
+
+
+def test_one_cause_is_told_once():
+    """The first lines are named, the others counted, so that a wrong file does not fill the terminal."""
+    result = Console().run("load", "-", stdin=ROWS + "nope\n" * 1000)
+
+    assert result.stderr.count("\n") < 10
+    assert "997 more with the same cause, the last in line 1005" in result.stderr
+    assert "1000 unreadable" in result.stderr
+
+
+def test_nothing_is_written_of_a_file_that_is_refused(tmp_path):
+    """The message names the file, the line and the cause."""
+    console = Console()
+    (tmp_path / "x.csv").write_bytes("a,1\nb,ü\n".encode("cp1252"))
+
+    result = console.run("load", str(tmp_path / "x.csv"))
+
+    assert result.exit_code == 1
+    assert "x.csv: line 2: 0xFC" in result.stderr
+    assert console.run("scan", "--count").stdout == "0\n"
+
+
+def test_the_last_of_equal_keys_wins_and_is_reported():
+    """Within a batch and between batches."""
+    console = Console()
+    rows = "a,first\n" + "".join(f"k{i},x\n" for i in range(3000)) + "a,second\na,third\n"
+
+    result = console.run("load", "-", stdin=rows)
+
+    assert "2 rows replaced by a later one with the same key, such as line 1 by line 3002" in result.stderr
+    assert console.run("get", "a").stdout == "third\n"
+
+
+def test_a_dry_run_shows_rows_and_needs_no_cluster():
+    """It checks the whole file, and exits as loading would."""
+    console = Console()
+
+    result = console.run("load", "-", "--dry-run", stdin="key,value,ttl\na,1,1h\nb,base64:AP8=,\nc,,\n")
+
+    assert result.exit_code == 1
+    assert result.stdout.split() == ["KEY", "VALUE", "TTL", "a", "1", "3600", "s", "c", "-", "never"]
+    assert "value_b64" in result.stderr
+    assert console.asked == []
+
+
+def test_the_rest_is_not_tried_if_the_namespace_does_not_exist():
+    """The first refusal is the reason of all others."""
+    console = Console()
+    console.fake.fail_next("put", Reason.UNKNOWN_NAMESPACE)
+
+    result = console.run("load", "-", stdin=ROWS)
+
+    assert result.exit_code == 3
+    assert "stopped: " in result.stderr

@@ -1,0 +1,47 @@
+"""holdfast_cli.app: the table of commands, and what a help page loads."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import click
+from holdfast_cli.app import COMMANDS, root
+
+# Prints the modules that were loaded for the help pages of all commands.
+EVERY_HELP_PAGE = """
+import sys
+before = set(sys.modules)
+import click
+from holdfast_cli.app import root
+
+def show(command):
+    context = click.Context(command)
+    command.get_help(context)
+    for name in command.list_commands(context) if isinstance(command, click.Group) else ():
+        show(command.get_command(context, name))
+
+show(root)
+print(*(set(sys.modules) - before))
+"""
+
+
+def test_no_help_page_loads_what_only_a_running_command_needs():
+    """If this fails: cli/lazy.py shows how a module of commands imports gRPC, rich, asyncio or the SDK."""
+    command = [sys.executable, "-c", EVERY_HELP_PAGE]
+    modules = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+
+    packages = {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
+    assert packages == {"click", "holdfast"}
+    assert "asyncio.events" not in modules  # `asyncio` itself is there, and not loaded yet
+
+
+def test_the_list_of_commands_repeats_the_help_of_each_command():
+    """The table has the text because the commands are not loaded for it."""
+    context = click.Context(root)
+
+    for name, (_, text) in COMMANDS.items():
+        command = root.get_command(context, name)
+        assert command is not None
+        assert command.get_short_help_str(200) == text, name
+    assert set(root.commands) == set(COMMANDS)
