@@ -57,9 +57,9 @@ chaos-fleet: setup ## device documents under the same faults and moves, on four 
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 15 min (ROWS=put-256,...: a part; ARGS=--help; needs Go)
-	$(PY) -m tests.bench $(if $(ROWS),--rows $(ROWS)) $(ARGS)
+	$(PY) -m bench $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
-	$(PY) -m tests.bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
+	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
 
 .venv/.ready: pyproject.toml .ci/venv
 	@PYTHON="$(PYTHON)" .ci/venv

@@ -6,8 +6,8 @@ from array import array
 
 import pytest
 
-from tests.bench.driving import GeneratorFailedError, joined, ours, parsed
-from tests.bench.load import Load, shares
+from bench.driving import GeneratorFailedError, joined, ours, parsed
+from bench.load import Load, shares
 
 MEASURED = (
     '{"errors":1,"event":"measured","last_error":"etcdserver: too many requests","operations":1500,'

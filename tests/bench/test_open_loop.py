@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from tests.bench.closed_loop import Tally
-from tests.bench.mixed_row import bisected, with_failures
-from tests.bench.open_loop import BURST_S, arrivals, due_at, due_until
+from bench.closed_loop import Tally
+from bench.mixed_row import bisected, with_failures
+from bench.open_loop import BURST_S, arrivals, due_at, due_until
 
 
 @pytest.mark.parametrize("rate", [36_000.0, 12_000.0, 500.0, 7.0])

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.bench.__main__ import ALL, SINGLE, attempted, bench_of, is_complete, options_of
-from tests.bench.million_rows import ROWS as MILLION
-from tests.bench.result import RowResult
-from tests.bench.targets import ROWS
+from bench.__main__ import ALL, SINGLE, attempted, bench_of, is_complete, options_of
+from bench.million_rows import ROWS as MILLION
+from bench.result import RowResult
+from bench.targets import ROWS
 
 
 def shown(rows):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import xml.etree.ElementTree as ET
 
-from tests.bench import charts, evidence, exposition, svg
-from tests.bench.machine import first_version
-from tests.bench.redis_side import rates
-from tests.bench.result import RowResult, measure
+from bench import charts, evidence, exposition, svg
+from bench.machine import first_version
+from bench.redis_side import rates
+from bench.result import RowResult, measure
 
 FACTS = {
     "commit": "abc",

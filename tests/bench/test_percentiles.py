@@ -6,7 +6,7 @@ from array import array
 
 import pytest
 
-from tests.bench import percentiles
+from bench import percentiles
 
 
 @pytest.mark.parametrize(

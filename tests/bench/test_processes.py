@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from tests.bench import processes
+from bench import processes
 
 
 def stat(name: str, user: int, system: int) -> str:

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from tests.bench import spread
-from tests.bench.result import HEADLINE, RowResult, cpu_medians, measure
-from tests.bench.targets import ROWS, TARGETS, Target
+from bench import spread
+from bench.result import HEADLINE, RowResult, cpu_medians, measure
+from bench.targets import ROWS, TARGETS, Target
 
 
 def test_a_spread_has_median_minimum_and_maximum():

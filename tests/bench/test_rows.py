@@ -6,10 +6,10 @@ from array import array
 
 import pytest
 
-from tests.bench.driving import Run
-from tests.bench.echo_row import Shape, shape_of
-from tests.bench.holdfast_side import elections
-from tests.bench.mixed_row import Trial
+from bench.driving import Run
+from bench.echo_row import Shape, shape_of
+from bench.holdfast_side import elections
+from bench.mixed_row import Trial
 
 
 def run(operations: int, seconds: float, errors: int = 0, **said: object) -> Run:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import xml.etree.ElementTree as ET
 
-from tests.bench import scale, scale_record
-from tests.bench.cuts import cuts
-from tests.bench.load import Load
-from tests.bench.overload_curve import Probe, recovered_after
-from tests.bench.scale_record import Record
+from bench import scale, scale_record
+from bench.cuts import cuts
+from bench.load import Load
+from bench.overload_curve import Probe, recovered_after
+from bench.scale_record import Record
 
 
 def test_an_interrupted_run_continues(tmp_path):

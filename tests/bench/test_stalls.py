@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.bench import stalls
-from tests.bench.stalls import Span, Stall
+from bench import stalls
+from bench.stalls import Span, Stall
 
 
 def test_an_incomplete_line_is_ignored():

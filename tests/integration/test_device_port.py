@@ -18,8 +18,8 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_node.rpc.device_port.backlog import WINDOW
 
-from tests.bench import exposition
-from tests.bench.processes import children
+from bench import exposition
+from bench.processes import children
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import SecuredCluster, command
 

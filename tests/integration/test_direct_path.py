@@ -22,7 +22,7 @@ from holdfast.errors import ConditionFailedError, PermissionDeniedError, SomeFai
 from holdfast_chaos.cluster.layout import DIRECT_ABOVE
 from holdfast_node.network.direct_port import DirectPort
 
-from tests.bench import exposition
+from bench import exposition
 from tests.integration.process_cluster import eventually, running, verified
 from tests.integration.secured_cluster import command, secured
 from tests.one_node import config_of, one_node

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.bench.churn_curve import churn
-from tests.bench.closed_loop import Tally
-from tests.bench.gateway import Gateway
-from tests.bench.load import Load
+from bench.churn_curve import churn
+from bench.closed_loop import Tally
+from bench.gateway import Gateway
+from bench.load import Load
 from tests.integration.process_cluster import ProcessCluster, running
 
 

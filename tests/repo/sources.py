@@ -47,14 +47,14 @@ def package_files() -> tuple[Path, ...]:
 
 @cache
 def scripts_of_tests() -> tuple[Path, ...]:
-    """All Python files under tests/."""
-    return tuple(path for path in _walk(ROOT / "tests") if path.suffix == ".py")
+    """All Python files under tests/ and bench/."""
+    return tuple(path for top in ("tests", "bench") for path in _walk(ROOT / top) if path.suffix == ".py")
 
 
 @cache
 def text_files() -> tuple[Path, ...]:
     """All text files that belong in a commit."""
-    tops = (*PACKAGES, "tests", "proto", "deploy", "docs", ".ci")
+    tops = (*PACKAGES, "tests", "bench", "proto", "deploy", "docs", ".ci")
     below = (path for top in tops if (ROOT / top).is_dir() for path in _walk(ROOT / top))
     # In a linked worktree, .git is a file.
     above = (path for path in sorted(ROOT.iterdir()) if path.is_file() and path.name != ".git")

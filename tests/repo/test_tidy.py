@@ -43,7 +43,7 @@ NEVER_CALLED = {("time", "sleep"), ("os", "fork"), ("os", "forkpty")}
 # file -> why it may make a forbidden call.
 MAY_CALL = {
     "raft/holdfast_raft/platform/file_removal.py": "gives blocks back at a bounded rate, in its own thread",
-    "tests/bench/quiet.py": "a measurement lasts its time",
+    "bench/quiet.py": "a measurement lasts its time",
     "tests/integration/process_cluster.py": "looks at another process until a deadline",
 }
 NEVER_IMPORTED = {"pickle", "cPickle", "dill", "marshal", "shelve", "multiprocessing"}
@@ -205,7 +205,7 @@ def test_unit_tests_mirror_the_packages():
     modules = {module_name(p).replace("._", ".") for p in package_files()}
     strays = []
     for path in scripts_of_tests():
-        parts = path.relative_to(ROOT / "tests").parts
+        parts = path.relative_to(ROOT).parts[1:]
         if parts[0] != "unit" or not path.name.startswith("test_"):
             continue
         words = path.stem.removeprefix("test_").split("_")

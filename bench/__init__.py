@@ -1,0 +1,1 @@
+"""Benchmarks. They run from a checkout; docs/measurements.md has the commands and results."""

@@ -1,0 +1,10 @@
+"""Splits a namespace so that the keys of a load are spread evenly over its shards."""
+
+from __future__ import annotations
+
+from bench.load import Load
+
+
+def cuts(shards: int, load: Load) -> tuple[str, ...]:
+    """The keys at which the shards begin, ascending, without the first."""
+    return tuple(load.key(number * load.keys // shards).decode() for number in range(1, shards))

@@ -1,0 +1,194 @@
+"""Runs load generators: starts them together, reads their results, and measures the CPU time of all
+processes.
+
+Our generators and peerload use the same protocol on stdin and stdout, so the same code runs and measures both
+sides. It also computes the percentiles, from the raw samples of both.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+from array import array
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from bench import percentiles
+from bench.load import Load, shares
+from bench.processes import CpuMeter
+
+ROOT = Path(__file__).parents[1]
+PATIENCE_S = 1800.0
+"""A generator that prints nothing for this long is ended, so that a benchmark cannot hang."""
+
+
+class GeneratorFailedError(RuntimeError):
+    """A generator ended without a result, or printed something unexpected."""
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The result of one measurement."""
+
+    operations: int
+    errors: int
+    seconds: float
+    samples: array[float]
+    cpu_us: dict[str, float]
+    said: list[dict[str, Any]]
+
+    @property
+    def rate(self) -> float:
+        return self.operations / self.seconds
+
+    @property
+    def points(self) -> dict[str, float]:
+        return percentiles.summary_ms(self.samples)
+
+    def ms(self, percent: float) -> float:
+        return percentiles.at(self.samples, percent) * 1e3
+
+
+class Generator:
+    """One process that generates load."""
+
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+        self.process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT, env={**environment}
+        )
+        self._watchdog = threading.Timer(PATIENCE_S, self.process.kill)
+        self._watchdog.daemon = True
+        self._watchdog.start()
+
+    @property
+    def pid(self) -> int:
+        return self.process.pid
+
+    def go(self) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.write("go\n")
+        self.process.stdin.flush()
+
+    def expect(self, event: str) -> dict[str, Any]:
+        """Reads its next line, which must have this event."""
+        assert self.process.stdout is not None
+        line = self.process.stdout.readline()
+        if not line:
+            raise GeneratorFailedError(
+                f"it ended with status {self.process.wait()} before its event {event!r}"
+            )
+        return parsed(line, event)
+
+    def close(self) -> None:
+        """Ends the process if it is still running."""
+        self._watchdog.cancel()
+        if self.process.poll() is None:
+            self.process.terminate()
+        self.process.communicate()
+
+
+def parsed(line: str, event: str) -> dict[str, Any]:
+    """Parses a generator's line. Raises GeneratorFailedError if it has another event."""
+    try:
+        said = json.loads(line)
+    except ValueError:
+        raise GeneratorFailedError(f"not valid JSON: {line!r}") from None
+    if not isinstance(said, dict) or said.get("event") != event:
+        raise GeneratorFailedError(f"expected the event {event!r}, got {line!r}")
+    return said
+
+
+def joined(said: Sequence[Mapping[str, Any]], samples: array[float], cpu_seconds: Mapping[str, float]) -> Run:
+    """Combines the results of generators that ran at the same time."""
+    operations = sum(each["operations"] for each in said)
+    return Run(
+        operations,
+        sum(each["errors"] for each in said),
+        max(each["seconds"] for each in said),
+        samples,
+        {name: seconds * 1e6 / operations for name, seconds in cpu_seconds.items()} if operations else {},
+        [dict(each) for each in said],
+    )
+
+
+def ours(load: Load, generators: int) -> list[Load]:
+    """Divides a load among generators."""
+    made, first = [], load.first
+    for number, callers in enumerate(shares(load.callers, generators)):
+        made.append(
+            replace(
+                load,
+                callers=callers,
+                first=first,
+                rate=load.rate / generators,
+                seed=load.seed + number,
+                fill=load.fill and number == 0,
+            )
+        )
+        first += callers
+    return made
+
+
+def command(load: Load) -> list[str]:
+    """The command that starts one of our generators."""
+    module = "gateway" if load.kind == "gateway" else "generator"
+    return [sys.executable, "-m", f"bench.{module}", load.text()]
+
+
+@contextmanager
+def warm(commands: Callable[[int, str], list[str]], count: int) -> Iterator[tuple[list[Generator], Path]]:
+    """Starts generators and yields when all are warm. commands(number, samples file): starts one of them."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-samples-")))
+        generators = []
+        for number in range(count):
+            generator = Generator(commands(number, str(folder / str(number))), os.environ)
+            stack.callback(generator.close)
+            generators.append(generator)
+        for generator in generators:
+            generator.expect("warm")
+        yield generators, folder
+
+
+def drive(
+    commands: Callable[[int, str], list[str]],
+    count: int,
+    pids: Mapping[str, int],
+    meanwhile: Callable[[], None] = lambda: None,
+) -> Run:
+    """One measurement. pids: further processes whose CPU time counts. meanwhile: called during it."""
+    with warm(commands, count) as (generators, folder):
+        names = {f"generator {n + 1}" if count > 1 else "generator": g.pid for n, g in enumerate(generators)}
+        meter = CpuMeter({**pids, **names})
+        for generator in generators:
+            generator.go()
+        meanwhile()
+        said = [generator.expect("measured") for generator in generators]
+        used = meter.seconds()
+        for generator in generators:
+            generator.expect("written")
+        samples = percentiles.read(path for path in folder.iterdir())
+        return joined(said, samples, used)
+
+
+def drive_ours(
+    load: Load,
+    generators: int,
+    pids: Mapping[str, int],
+    meanwhile: Callable[[], None] = lambda: None,
+) -> Run:
+    """One measurement with our generators."""
+    loads = ours(load, generators)
+    return drive(
+        lambda number, samples: command(replace(loads[number], samples=samples)),
+        generators,
+        pids,
+        meanwhile,
+    )

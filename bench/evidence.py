@@ -1,0 +1,108 @@
+"""Writes the results of a complete benchmark: bench.json (everything), bench.md (a page) and bench.svg (a
+chart).
+
+The files depend only on the results: the same results give the same bytes.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from bench import charts
+from bench.driving import ROOT
+from bench.gateway import PACK_S
+from bench.result import Measure, RowResult
+from bench.spread import Spread
+
+PLACE = ROOT / ".cache" / "bench"
+METHOD = (
+    "Three nodes and the load share the cores. fsync is on. The configuration is the default unless a row"
+    " states otherwise; policies that split shards are paused. Values have 256 bytes, and there are 10 000"
+    " keys. The sides alternate (ours, theirs, ours, ...) and never run at the same time; each round uses a"
+    " fresh cluster after a warm-up. Figures are medians (minimum..maximum); ratios are ours / theirs, pair"
+    " by pair. Rows with a peer are closed loop; mixed-36k is open loop and measures latency from the time at"
+    " which a request was due. etcd's load comes from one compiled process with up to 16 connections. Our"
+    " generators collect cyclic garbage every 100 000 objects, nodes every 20 000."
+)
+
+
+def written(facts: Mapping[str, Any], results: Sequence[RowResult], place: Path = PLACE) -> list[str]:
+    """Writes the three files; returns their names."""
+    document = {**facts, "rows": [result.as_json() for result in results]}
+    pages = {
+        "bench.json": json.dumps(document, indent=1, allow_nan=False) + "\n",
+        "bench.md": page(facts, results),
+        "bench.svg": charts.drawn(results, environment_of(facts)),
+    }
+    place.mkdir(parents=True, exist_ok=True)
+    for name, text in pages.items():
+        (place / name).write_text(text)
+    return list(pages)
+
+
+def environment_of(facts: Mapping[str, Any]) -> str:
+    """Machine and versions in one line."""
+    machine, versions, how = facts["machine"], facts["versions"], facts["how"]
+    peers = ", ".join(f"{name} {versions[name]}" for name in ("etcd", "redis") if versions[name])
+    return (
+        f"{facts['commit']}; {machine['cores']} cores ({machine['processor']}), {machine['filesystem']},"
+        f" Linux {machine['kernel']}; Python {versions['python']}, grpcio {versions['grpcio']}; {peers};"
+        f" {how['rounds']} rounds of {how['seconds']:g} s"
+    )
+
+
+def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
+    """The Markdown page."""
+    how = facts["how"]
+    parts = [
+        "# Bench: beside its peers",
+        (
+            f"Written by `make bench` at {environment_of(facts)}. System load before the run:"
+            f" {facts['machine']['load_before']}, after it: {how['load_after']}."
+        ),
+        METHOD + f" Our load comes from {how['generators']} SDK process(es), that of mixed-36k from a gateway"
+        f" that collects requests for {1e3 * PACK_S:g} ms.",
+        "![ratios and latencies](bench.svg)",
+        table(results),
+        "## CPU time",
+        "Microseconds per operation, user + system; medians. This depends less on the machine than rates do.",
+        cpu_table(results),
+        "## Notes",
+        "\n".join(f"- {result.row}: {note}" for result in results for note in result.notes),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def table(results: Sequence[RowResult]) -> str:
+    rows = ["| row | what | ours | peer | ratio | target | |", "| --- | --- | --- | --- | --- | --- | --- |"]
+    for result in results:
+        if not result.measures:
+            rows.append(f"| {result.row} | | | | | | **{result.verdict}** |")
+        rows += [table_row(result, each) for each in result.measures]
+    return "\n".join(rows)
+
+
+def table_row(result: RowResult, each: Measure) -> str:
+    met = {True: "met", False: "**missed**", None: ""}[each.met]
+    if result.skipped:
+        met = "**not shown**"
+    return (
+        f"| {result.row} | {each.what} | {each.ours} {each.unit} | {beside(each.peer, each.peer_name)}"
+        f" | {each.ratio or ''} | {each.target or ''} | {met} |"
+    )
+
+
+def beside(peer: Spread | None, name: str) -> str:
+    return f"{name}: {peer}" if peer is not None else ""
+
+
+def cpu_table(results: Sequence[RowResult]) -> str:
+    rows = ["| row | us per operation |", "| --- | --- |"]
+    for result in results:
+        if result.cpu:
+            shown = ", ".join(f"{name} {us:.3g}" for name, us in result.cpu.items())
+            rows.append(f"| {result.row} | {shown} |")
+    return "\n".join(rows)

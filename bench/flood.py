@@ -1,0 +1,184 @@
+"""Sends more puts than a node can handle, from one process: `python -m bench.flood ASKED`, ASKED as
+JSON.
+
+The SDK refuses requests that would wait too long, and a refusal costs as much as a put. On cores shared with
+the nodes, it would be the bottleneck. So this program acts like many clients together: it sends full frames,
+encoded with the SDK's functions, on several streams, at their due time, whether or not earlier ones were
+answered. Frames that HTTP/2 does not accept any more are counted as unsent.
+
+It uses the protocol of generator.py on stdin and stdout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import sys
+import time
+from array import array
+from collections import Counter
+from dataclasses import asdict, dataclass
+from typing import Any
+
+import uvloop
+from holdfast._session.streams.stream import FRAME_OPERATIONS_MAX
+from holdfast._shared.protocol import wire
+from holdfast.errors import Reason
+from holdfast.keys import DEFAULT_NAMESPACE
+
+from bench import percentiles
+from bench.frame_stream import FrameStream
+from bench.generator import say, settle, wait_for_start
+from bench.load import KEYS, STRIDE, VALUE_BYTES
+
+AS_COLUMNS = "FLOOD_SINGLE_PUTS" not in os.environ
+"""As the SDK sends puts. Single ones cost more to refuse."""
+STREAMS = 16
+CLOSED_FRAMES = 4
+"""Frames in flight on all streams, without a rate: enough that the node never waits."""
+UNSENT_FRAMES_MAX = 2
+"""Frames that wait for HTTP/2 in one stream. More are not created: the SDK would refuse them too."""
+DRAIN_S = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """rate: puts per second, open loop; 0: closed loop. address: of the leader's node."""
+
+    address: str
+    rate: float
+    seconds: float
+    timeout_ms: int
+
+    def text(self) -> str:
+        return json.dumps(asdict(self))
+
+
+class Answered:
+    """The answers. All results in one message have the latency of their frame."""
+
+    def __init__(self) -> None:
+        self.good = 0
+        self.reasons: Counter[str] = Counter()
+        self.took: array[float] = array("d")
+        self.refused_after: array[float] = array("d")
+
+
+class Stream:
+    """The stream of one client: its frames and their answers."""
+
+    def __init__(self, asked: Asked, answered: Answered) -> None:
+        self.frames = FrameStream(asked.address, self._take)
+        self._asked = asked
+        self._answered = answered
+        self._due: list[float] = []  # for each frame
+        self._left: list[int] = []  # for each frame: operations without an answer
+        self._oldest = 0  # the first frame with operations left
+        self._kind = b"v" * VALUE_BYTES, 0
+        self._place = random.randrange(KEYS)
+        self.in_flight = 0
+        self.unsent = 0
+        self.finished = asyncio.Event()
+
+    def ask(self, due: float) -> None:
+        """Sends one frame."""
+        if self.frames.unsent_frames >= UNSENT_FRAMES_MAX:
+            self.unsent += FRAME_OPERATIONS_MAX
+            return
+        first = len(self._due) * FRAME_OPERATIONS_MAX + 1
+        self._due.append(due)
+        self._left.append(FRAME_OPERATIONS_MAX)
+        not_after = int(time.time() * 1000) + self._asked.timeout_ms
+        sequences = range(first, first + FRAME_OPERATIONS_MAX)
+        keys = [b"device/%012d" % ((self._place + n * STRIDE) % KEYS) for n in sequences]
+        if AS_COLUMNS:
+            kind = wire.put_many(keys, [self._kind] * len(keys), sequences, [not_after] * len(keys))
+            parts = [wire.operation(first, b"", b"", kind)]
+        else:
+            tail, kind = wire.not_after(not_after), wire.encoded(self._kind)
+            parts = [wire.operation(n, key, tail, kind) for n, key in zip(sequences, keys, strict=True)]
+        answered_below = self._oldest * FRAME_OPERATIONS_MAX + 1
+        self.frames.send(wire.frame(DEFAULT_NAMESPACE, parts, b"", answered_below, self._asked.timeout_ms))
+        self.in_flight += FRAME_OPERATIONS_MAX
+
+    def _take(self, answers: Any, now: float) -> None:
+        answered, results = self._answered, answers.results
+        frame = (results[0].sequence - 1) // FRAME_OPERATIONS_MAX
+        after = now - self._due[frame]
+        rows = FRAME_OPERATIONS_MAX if AS_COLUMNS else 1
+        self._left[frame] -= rows * len(results)
+        failed = [result.error.reason for result in results if result.HasField("error")] * rows
+        failed += [problem.reason for problem in results[0].many.errors]
+        answered.good += rows * len(results) - len(failed)
+        answered.reasons.update({Reason(reason).name: count for reason, count in Counter(failed).items()})
+        (answered.refused_after if failed else answered.took).append(after)
+        self.in_flight -= rows * len(results)
+        while self._oldest < len(self._left) and not self._left[self._oldest]:
+            self._oldest += 1
+        self.finished.set()
+
+
+async def run(asked: Asked) -> None:
+    answered = Answered()
+    async with asyncio.TaskGroup() as tasks:
+        streams = [Stream(asked, answered) for _ in range(STREAMS)]
+        working = []
+        for stream in streams:
+            assert (await stream.frames.begin(os.urandom(16), "flood")).node
+            working += [tasks.create_task(stream.frames.write()), tasks.create_task(stream.frames.read())]
+        settle()
+        say({"event": "warm"})
+        await wait_for_start()
+        began = time.perf_counter()
+        await (open_loop(streams, asked) if asked.rate else closed_loop(streams, asked))
+        seconds = time.perf_counter() - began
+        good = answered.good
+        say(
+            {
+                "event": "measured",
+                "good": good,
+                "seconds": seconds,
+                "unsent": sum(stream.unsent for stream in streams),
+                "unanswered": sum(stream.in_flight for stream in streams),
+                "reasons": dict(answered.reasons),
+                "took_ms": percentiles.summary_ms(sorted(answered.took)),
+                "refused_ms": percentiles.summary_ms(sorted(answered.refused_after)),
+            }
+        )
+        for task in working:
+            task.cancel()
+        for stream in streams:
+            await stream.frames.close()
+
+
+async def open_loop(streams: list[Stream], asked: Asked) -> None:
+    """Sends frames at their due time, to each stream in turn."""
+    clock = time.perf_counter
+    began, asked_for = clock(), 0
+    while (elapsed := clock() - began) < asked.seconds:
+        due = int(elapsed * asked.rate / FRAME_OPERATIONS_MAX)
+        for number in range(asked_for, due):
+            streams[number % len(streams)].ask(began + number * FRAME_OPERATIONS_MAX / asked.rate)
+        asked_for = max(asked_for, due)
+        await asyncio.sleep(0.002)
+
+
+async def closed_loop(streams: list[Stream], asked: Asked) -> None:
+    """Sends the next frame when the last one was answered, on CLOSED_FRAMES streams."""
+    clock = time.perf_counter
+    end = clock() + asked.seconds
+
+    async def one(stream: Stream) -> None:
+        while clock() < end:
+            stream.ask(clock())
+            while stream.in_flight:
+                stream.finished.clear()
+                await stream.finished.wait()
+
+    await asyncio.gather(*(one(stream) for stream in streams[:CLOSED_FRAMES]))
+
+
+if __name__ == "__main__":
+    uvloop.run(run(Asked(**json.loads(sys.argv[1]))))
