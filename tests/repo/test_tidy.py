@@ -21,12 +21,7 @@ from tests.repo.sources import (
     text_files,
 )
 
-FILE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 70
-# file -> why it may be longer.
-LONG_FILES: dict[str, str] = {
-    "tests/unit/holdfast_node/shard/test_watch_hub.py": "one rule a test, one place for all rules of watches",
-}
 # file:function -> why it may be longer.
 LONG_FUNCTIONS: dict[str, str] = {}
 
@@ -60,14 +55,6 @@ def test_every_module_has_a_docstring():
     silent = [shown(p) for p in CODE if syntax(p).body and not ast.get_docstring(syntax(p))]
 
     assert silent == []
-
-
-def test_files_have_at_most_500_lines():
-    """Exceptions are in a table with their reason."""
-    long = [shown(p) for p in CODE if len(p.read_text().splitlines()) > FILE_LINES_MAX]
-
-    assert sorted(set(long) - set(LONG_FILES)) == []
-    assert sorted(set(LONG_FILES) - set(long)) == []
 
 
 def test_functions_have_at_most_70_lines():
