@@ -118,9 +118,9 @@ _HOME = {
     "connect_blocking": "blocking",
     "Client": "client",
     "connect": "_connect",
-    "Compare": "_protocol.arguments",
-    "Step": "_protocol.arguments",
-    "Tls": "_network.settings",
+    "Compare": "_shared.protocol.arguments",
+    "Step": "_shared.protocol.arguments",
+    "Tls": "_shared.network.settings",
     "Watch": "watch",
 } | {name: "errors" for name in __all__ if name.endswith("Error") or name == "Reason"}
 
