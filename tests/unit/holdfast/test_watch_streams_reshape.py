@@ -5,7 +5,8 @@ import asyncio
 import holdfast
 import pytest
 from holdfast import MarkKind, Reason, RefusedError, WatchPoint
-from holdfast._session import retry, router
+from holdfast._session import router
+from holdfast._shared import retry
 
 from tests.unit.holdfast import pauses
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster

@@ -5,8 +5,9 @@ import asyncio
 import holdfast
 import pytest
 from holdfast import Compare, Level, Reason, RefusedError, Step
-from holdfast._session import retry, router
+from holdfast._session import router
 from holdfast._session.session import Session
+from holdfast._shared import retry
 from holdfast._shared.protocol import wire
 from holdfast.token import Token, TokenEntry
 

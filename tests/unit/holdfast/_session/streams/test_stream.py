@@ -6,8 +6,9 @@ import functools
 import holdfast
 import pytest
 from holdfast import BusyError, Outcome
-from holdfast._session.streams import liveness, stream
+from holdfast._session.streams import stream
 from holdfast._session.streams.stream import FRAME_BYTES_MAX
+from holdfast._shared.link import liveness
 from holdfast._shared.link.liveness import LivenessAction
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster

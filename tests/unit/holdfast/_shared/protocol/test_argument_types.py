@@ -35,7 +35,7 @@ def test_text_and_bytes_are_accepted(given, stored):
     assert octets(given, "value") == stored
 
 
-@pytest.mark.parametrize("given", NO_TEXT, ids=repr)
+@pytest.mark.parametrize("given", NO_TEXT, ids=lambda given: type(given).__name__)
 def test_other_types_than_text_and_bytes_are_refused(given):
     """The number 80 is not converted to 80 NUL bytes."""
     with pytest.raises(InvalidTypeError, match="str or bytes, not ") as caught:
