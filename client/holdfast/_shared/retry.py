@@ -1,17 +1,22 @@
-"""Decides what follows a failed attempt: try again, where and when, or give up.
+"""The one retry table of SDK, command line and nodes: try again, where and when, or give up with which error.
 
-Invariant: trying again is always safe, because a write with an unknown outcome is only repeated with the same
-(session, sequence), which the shard recognises. Whether the caller receives *refused* or *unknown* in the end
-is decided by `session.py`: refused only if every attempt was refused.
+`decide` is the table. `Policy` holds what differs between its callers. `Attempts` applies both to one call.
+
+Invariants:
+
+- A write with an unknown outcome is repeated only if the policy says that this is safe.
+- A call is refused only if every attempt was refused.
 
 `RetryBudget` limits the retries that add load to a busy cluster. Retries that repair the cause cost no
 budget: following a leader hint, using a newer map entry, or waiting for a merge.
 
-The functions are pure: time and randomness are arguments. See docs/design/client-session.md#retries.
+Everything here is pure: time and randomness are arguments. See docs/design/client-session.md#retries.
 """
 
 from __future__ import annotations
 
+import copy
+import math
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -22,9 +27,40 @@ BACKOFF_MS_MIN: Final = 10.0
 BACKOFF_MS_MAX: Final = 100.0  # much shorter than an election, so that the new leader is found soon after it
 NEW_GROUP_WAIT_MS: Final = 20.0  # a group that was just created has a leader within tens of ms
 FREE_REDIRECTS: Final = 3  # hints followed without a pause; after that two nodes may be naming each other
-NO_QUORUM_PATIENCE_MS: Final = 2000.0  # longer than an election; after that the majority is really lost
-DISK_FULL_PATIENCE_MS: Final = 1000.0  # a leader with a full disk first transfers its leadership
 NAMESPACE_ATTEMPTS: Final = 2  # the map may be older than the namespace
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """What differs between callers. The defaults are those of an operation of the SDK.
+
+    A patience is the time for which a failure is retried. Even with a patience of 0 each node is asked once.
+
+    Attributes:
+        waits_out_busy: False: BUSY from overload goes to the caller. A node that forwards must not hold
+            calls that an overloaded node has refused. A merge is always waited out.
+        repeats_unknown: whether a write may be repeated after an attempt with an unknown outcome. This is
+            safe if the shard recognises the write, or if applying it twice does no harm.
+        no_quorum_patience_ms: longer than an election; after that the majority is really lost.
+        disk_full_patience_ms: a leader with a full disk first transfers its leadership.
+        lagging_patience_ms: for replicas that are behind.
+        election_patience_ms: for nodes that know no leader.
+        silence_patience_ms: for nodes that do not answer, counted from the first of these failures in a
+            row. The call then fails with NO_QUORUM.
+        pause_ms_max: the longest pause between two attempts, unless a node asks for more.
+    """
+
+    waits_out_busy: bool = True
+    repeats_unknown: bool = True
+    no_quorum_patience_ms: float = 2000.0
+    disk_full_patience_ms: float = 1000.0
+    lagging_patience_ms: float = math.inf
+    election_patience_ms: float = math.inf
+    silence_patience_ms: float = math.inf
+    pause_ms_max: float = BACKOFF_MS_MAX
+
+
+DEFAULT: Final = Policy()
 
 
 class FailedAttempt(NamedTuple):
@@ -44,6 +80,8 @@ class FailedAttempt(NamedTuple):
         is_merging: BUSY because the shard may be about to merge, not because of load.
         node_is_behind: CROSS_SHARD or WRONG_SHARD from a node that knows only an earlier group than the
             client.
+        in_first_round: at least one replica has never been asked during this call.
+        silent_ms: STOPPED or DEADLINE: the time since the first of these failures in a row.
     """
 
     reason: Reason
@@ -56,6 +94,8 @@ class FailedAttempt(NamedTuple):
     is_new_group: bool = False
     is_merging: bool = False
     node_is_behind: bool = False
+    in_first_round: bool = False
+    silent_ms: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +144,41 @@ _FINAL = frozenset(
     }
 )
 
+_SILENCE = frozenset({Reason.STOPPED, Reason.DEADLINE})
+# How much a failure that may pass tells the caller: the cause, a symptom, or only that no answer came.
+_CAUSE, _SYMPTOM, _NO_ANSWER = 3, 2, 1
+_TELLS = {
+    Reason.NO_QUORUM: _CAUSE,
+    Reason.DISK_FULL: _CAUSE,
+    Reason.BUSY: _CAUSE,
+    Reason.LAGGING: _CAUSE,
+    Reason.NOT_LEADER: _SYMPTOM,
+    Reason.LEADERSHIP_LOST: _SYMPTOM,
+    Reason.WRONG_SHARD: _NO_ANSWER,
+    Reason.STOPPED: _NO_ANSWER,
+    Reason.DEADLINE: _NO_ANSWER,
+}
+
+
+def may_pass(reason: Reason) -> bool:
+    """Whether this is about the state of the cluster, so that the same call may succeed later."""
+    return reason in _TELLS
+
+
+def more_telling(earlier: HoldfastError | None, later: HoldfastError) -> HoldfastError:
+    """Which of two failures of a call to report. Of two equals it is the later one.
+
+    An answer to the operation beats all, unless the call was tried again after it. A failure that leaves a
+    write in doubt tells as much as NOT_LEADER, which could not explain the unknown outcome.
+    """
+    if earlier is None or not may_pass(later.reason) or not may_pass(earlier.reason):
+        return later
+    return max(later, earlier, key=_tells)
+
+
+def _tells(failure: HoldfastError) -> int:
+    return max(_TELLS[failure.reason], _SYMPTOM if failure.outcome is Outcome.UNKNOWN else _NO_ANSWER)
+
 
 def is_final(reason: Reason) -> bool:
     """Whether this is the cluster's answer to the operation, so that another attempt would get the same."""
@@ -135,11 +210,11 @@ class RetryBudget:
         return f"<RetryBudget {self._left:.0f} of {self._capacity:.0f}>"
 
 
-def backoff_ms(attempt: int, jitter: float) -> float:
+def backoff_ms(attempt: int, jitter: float, pause_ms_max: float = BACKOFF_MS_MAX) -> float:
     """The pause after an attempt (1, 2, ...). It doubles each time; jitter in [0, 1) varies its upper
     half.
     """
-    full = min(BACKOFF_MS_MAX, BACKOFF_MS_MIN * 2.0 ** min(attempt - 1, 10))
+    full = min(pause_ms_max, BACKOFF_MS_MIN * 2.0 ** min(attempt - 1, 10))
     return full * (0.5 + 0.5 * jitter)
 
 
@@ -150,7 +225,8 @@ def decide(
     elapsed_ms: float,
     remaining_ms: float,
     jitter: float,
-    budget: RetryBudget,
+    budget: RetryBudget | None = None,
+    policy: Policy = DEFAULT,
 ) -> Decision:
     """Decides what follows a failed attempt.
 
@@ -160,18 +236,38 @@ def decide(
         elapsed_ms: time since the operation was submitted.
         remaining_ms: time until its deadline. A retry that would start later is not made.
         jitter: a random number in [0, 1).
-        budget: pays for retries that repeat the same load.
+        budget: pays for retries that repeat the same load. None: they are free.
+        policy: the caller's.
     """
-    decision = _by_reason(failure, attempt, elapsed_ms, jitter, budget)
+    if _is_unknown_write(failure) and not policy.repeats_unknown:
+        return GiveUp()
+    if _patience_is_over(failure, elapsed_ms, policy):
+        return GiveUp()
+    decision = _by_reason(failure, attempt, jitter, budget, policy)
     if not isinstance(decision, GiveUp) and decision.after_ms >= remaining_ms:
         return GiveUp()
     return decision
 
 
-def _by_reason(  # noqa: C901, PLR0912 - one case for each reason
-    failure: FailedAttempt, attempt: int, elapsed_ms: float, jitter: float, budget: RetryBudget
+def _patience_is_over(failure: FailedAttempt, elapsed_ms: float, policy: Policy) -> bool:
+    if failure.in_first_round or _is_unknown_write(failure):  # another attempt may resolve the doubt
+        return False
+    match failure.reason:
+        case Reason.NO_QUORUM:
+            return elapsed_ms >= policy.no_quorum_patience_ms
+        case Reason.DISK_FULL:
+            return elapsed_ms >= policy.disk_full_patience_ms
+        case Reason.LAGGING:
+            return elapsed_ms >= policy.lagging_patience_ms
+        case Reason.NOT_LEADER if not failure.has_hint or failure.redirects > FREE_REDIRECTS:
+            return elapsed_ms >= policy.election_patience_ms
+    return failure.reason in _SILENCE and failure.silent_ms >= policy.silence_patience_ms
+
+
+def _by_reason(  # noqa: C901 - one case for each reason
+    failure: FailedAttempt, attempt: int, jitter: float, budget: RetryBudget | None, policy: Policy
 ) -> Decision:
-    wait = backoff_ms(attempt, jitter)
+    wait = backoff_ms(attempt, jitter, policy.pause_ms_max)
     if failure.is_new_group:
         wait = min(wait, NEW_GROUP_WAIT_MS * (0.5 + 0.5 * jitter))
     next_replica = 0.0 if failure.is_new_group and failure.has_untried else wait
@@ -180,8 +276,6 @@ def _by_reason(  # noqa: C901, PLR0912 - one case for each reason
     match failure.reason:
         case Reason.CROSS_SHARD if failure.node_is_behind:  # the node will learn of the later group
             decision = RetryOtherNode(wait)
-        case reason if reason in _FINAL:
-            pass
         case Reason.WRONG_SHARD:  # each hint names a later group, so following them ends
             decision = RetryOtherNode(0.0) if failure.has_hint else RetryWithNewMap(next_replica)
         case Reason.NOT_LEADER:
@@ -190,30 +284,103 @@ def _by_reason(  # noqa: C901, PLR0912 - one case for each reason
             decision = RetryOtherNode(0.0 if attempt <= FREE_REDIRECTS else wait)
         case Reason.LAGGING:  # if all replicas were asked, give them a moment to catch up
             decision = RetryOtherNode(0.0 if failure.has_untried else wait)
-        case Reason.LEADERSHIP_LOST | Reason.DEADLINE:
+        case Reason.LEADERSHIP_LOST | Reason.DEADLINE | Reason.NO_QUORUM | Reason.DISK_FULL:
             decision = RetryOtherNode(wait)
         case Reason.UNKNOWN_NAMESPACE if attempt <= NAMESPACE_ATTEMPTS:
             decision = RetryWithNewMap(wait)
-        case Reason.NO_QUORUM if _has_patience(failure, elapsed_ms, NO_QUORUM_PATIENCE_MS):
-            decision = RetryOtherNode(wait)
-        case Reason.DISK_FULL if _has_patience(failure, elapsed_ms, DISK_FULL_PATIENCE_MS):
-            decision = RetryOtherNode(wait)
         case Reason.BUSY if failure.is_merging:
             decision = RetrySameNode(failure.retry_after_ms * (1 + 0.5 * jitter) or wait)
-        case Reason.BUSY if budget.spend():
+        case Reason.BUSY if policy.waits_out_busy and (budget is None or budget.spend()):
             decision = RetrySameNode(max(wait, failure.retry_after_ms * (1 + 0.5 * jitter)))
         # A defect would repeat itself. A retry is only useful to resolve an unknown outcome.
-        case Reason.INTERNAL if _is_unknown_write(failure) and budget.spend():
+        case Reason.INTERNAL if _is_unknown_write(failure) and (budget is None or budget.spend()):
             decision = RetrySameNode(wait)
     return decision
 
 
-def _has_patience(failure: FailedAttempt, elapsed_ms: float, patience_ms: float) -> bool:
-    return elapsed_ms < patience_ms or _is_unknown_write(failure)
-
-
 def _is_unknown_write(failure: FailedAttempt) -> bool:
     return failure.is_write and failure.outcome is Outcome.UNKNOWN
+
+
+class Attempts:
+    """The failed attempts of one call. Times are seconds on any one clock.
+
+    Attributes:
+        count: how many have failed.
+        in_doubt: one of them may have taken effect.
+    """
+
+    def __init__(
+        self, policy: Policy, began: float, deadline: float, is_write: bool, budget: RetryBudget | None = None
+    ) -> None:
+        self.count = 0
+        self.in_doubt = False
+        self._policy = policy
+        self._began = began
+        self._deadline = deadline
+        self._is_write = is_write
+        self._budget = budget
+        self._redirects = 0
+        self._in_first_round = True
+        self._silent_since: float | None = None
+        self._silent_ms = 0.0
+        self._last: HoldfastError | None = None
+        self._telling: HoldfastError | None = None
+
+    def failed(self, failure: HoldfastError, now: float, jitter: float, **facts: bool) -> Decision:
+        """Records a failed attempt and decides what follows.
+
+        facts: has_hint, has_untried, is_new_group, is_merging and node_is_behind of `FailedAttempt`.
+        """
+        self.note(failure)
+        self.count += 1
+        self._redirects = self._redirects + 1 if facts.get("has_hint") else 0
+        self._in_first_round &= facts.get("has_untried", False)
+        if failure.reason not in _SILENCE:
+            self._silent_since = None
+        elif self._silent_since is None:
+            self._silent_since = now
+        self._silent_ms = 0.0 if self._silent_since is None else 1000 * (now - self._silent_since)
+        attempt = FailedAttempt(
+            reason=failure.reason,
+            outcome=failure.outcome,
+            retry_after_ms=failure.retry_after_ms,
+            is_write=self._is_write,
+            redirects=self._redirects,
+            in_first_round=self._in_first_round,
+            silent_ms=self._silent_ms,
+            **facts,
+        )
+        return decide(
+            attempt,
+            attempt=self.count,
+            elapsed_ms=1000 * (now - self._began),
+            remaining_ms=1000 * (self._deadline - now),
+            jitter=jitter,
+            budget=self._budget,
+            policy=self._policy,
+        )
+
+    def note(self, failure: HoldfastError) -> None:
+        """Records a failure that needs no decision, such as the end of the call's time."""
+        self._last = failure = failure if self._is_write else failure.under(Outcome.REFUSED)
+        self.in_doubt |= failure.outcome is Outcome.UNKNOWN
+        self._telling = more_telling(self._telling, failure)
+
+    def error(self) -> HoldfastError:
+        """The most telling failure, with an outcome that covers all attempts."""
+        found, last = self._telling, self._last
+        assert found is not None, "an attempt has failed"
+        assert last is not None
+        if found.outcome is None or (self.in_doubt and not self._policy.repeats_unknown):
+            return last  # PREVIOUS_NOT_KEPT: it took effect. Or the one attempt that may have.
+        if found.reason is not last.reason:
+            found = copy.copy(found)  # several calls may have failed with the same object
+            found.message += f" (last attempt: {last})"
+            found.args = (found.message,)
+        elif found.reason in _SILENCE and self._silent_ms >= self._policy.silence_patience_ms:
+            found = error(Reason.NO_QUORUM, f"no replica answers (last attempt: {last})")
+        return found.under(Outcome.UNKNOWN if self.in_doubt else Outcome.REFUSED)
 
 
 def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:

@@ -5,8 +5,10 @@ from holdfast._shared.retry import (
     BACKOFF_MS_MAX,
     FREE_REDIRECTS,
     NEW_GROUP_WAIT_MS,
+    Attempts,
     FailedAttempt,
     GiveUp,
+    Policy,
     RetryBudget,
     RetryOtherNode,
     RetrySameNode,
@@ -14,7 +16,7 @@ from holdfast._shared.retry import (
     backoff_ms,
     decide,
 )
-from holdfast.errors import Reason
+from holdfast.errors import NoQuorumError, Reason, UnknownOutcomeError, error
 from holdfast.types import Outcome
 
 
@@ -167,3 +169,87 @@ def test_the_pause_of_a_merge_costs_no_budget():
 def test_cross_shard_from_an_outdated_node_is_retried():
     """The node will receive the later map."""
     assert isinstance(judge(Reason.CROSS_SHARD, node_is_behind=True), RetryOtherNode)
+
+
+def attempts_of(policy=None, *, is_write=True):
+    return Attempts(policy or Policy(), began=0.0, deadline=60.0, is_write=is_write)
+
+
+@pytest.mark.parametrize(
+    ("reasons", "reported"),
+    [
+        ("NO_QUORUM NOT_LEADER STOPPED", "NO_QUORUM"),
+        ("DISK_FULL NOT_LEADER DEADLINE", "DISK_FULL"),
+        ("STOPPED BUSY NOT_LEADER", "BUSY"),
+        ("NOT_LEADER STOPPED DEADLINE", "NOT_LEADER"),
+        ("STOPPED DEADLINE", "DEADLINE"),
+        ("NO_QUORUM CONDITION_FAILED", "CONDITION_FAILED"),
+        ("UNKNOWN_NAMESPACE STOPPED", "STOPPED"),
+    ],
+)
+def test_the_most_telling_failure_is_reported(reasons, reported):
+    """The message names the last failure too."""
+    attempts = attempts_of()
+    for name in reasons.split():
+        attempts.failed(error(Reason[name], f"text of {name}"), 0.0, 0.0)
+    found = attempts.error()
+    assert (Reason[reported], Outcome.REFUSED) == (found.reason, found.outcome)
+    assert f"text of {reasons.split()[-1]}" in found.message
+
+
+@pytest.mark.parametrize(("is_write", "kind"), [(True, UnknownOutcomeError), (False, NoQuorumError)])
+def test_a_write_is_refused_only_if_every_attempt_was(is_write, kind):
+    """A read is always refused."""
+    attempts = attempts_of(is_write=is_write)
+    attempts.failed(error(Reason.STOPPED, "lost", outcome=Outcome.UNKNOWN), 0.0, 0.0)
+    attempts.failed(error(Reason.NO_QUORUM, "alone"), 0.0, 0.0)
+    assert (kind, is_write) == (type(attempts.error()), attempts.in_doubt)
+
+
+def test_a_change_that_must_not_be_repeated_ends_with_its_attempt_in_doubt():
+    """Refused attempts before it are retried."""
+    attempts = attempts_of(Policy(repeats_unknown=False))
+    assert GiveUp() != attempts.failed(error(Reason.NO_QUORUM, "alone"), 0.0, 0.0)
+    lost = error(Reason.DEADLINE, "late", outcome=Outcome.UNKNOWN)
+    assert GiveUp() == attempts.failed(lost, 0.0, 0.0)
+    assert lost is attempts.error()
+
+
+def test_a_node_that_forwards_hands_overload_to_its_caller():
+    """It still waits for a merge."""
+    policy, busy = Policy(waits_out_busy=False), error(Reason.BUSY, "full")
+    assert GiveUp() == attempts_of(policy).failed(busy, 0.0, 0.0, has_untried=True)
+    assert GiveUp() != attempts_of(policy).failed(busy, 0.0, 0.0, is_merging=True)
+
+
+@pytest.mark.parametrize(
+    ("reason", "field"),
+    [
+        (Reason.NO_QUORUM, "no_quorum_patience_ms"),
+        (Reason.DISK_FULL, "disk_full_patience_ms"),
+        (Reason.LAGGING, "lagging_patience_ms"),
+        (Reason.NOT_LEADER, "election_patience_ms"),
+        (Reason.STOPPED, "silence_patience_ms"),
+    ],
+)
+def test_without_patience_each_node_is_asked_once(reason, field):
+    """Untried nodes of a later round do not prolong the call."""
+    attempts, failure = attempts_of(Policy(**{field: 0.0})), error(reason, "no")
+    assert GiveUp() != attempts.failed(failure, 0.0, 0.0, has_untried=True)
+    assert GiveUp() != attempts.failed(error(Reason.LEADERSHIP_LOST, "ends the round"), 0.0, 0.0)
+    assert GiveUp() == attempts.failed(failure, 0.0, 0.0, has_untried=True)
+
+
+def test_a_long_silence_of_all_nodes_is_a_lost_majority():
+    """It is counted from the first unanswered attempt."""
+    attempts, lost = attempts_of(Policy(silence_patience_ms=2000.0)), error(Reason.STOPPED, "refused")
+    assert GiveUp() != attempts.failed(lost, 5.0, 0.0)
+    assert GiveUp() == attempts.failed(lost, 7.0, 0.0)
+    assert Reason.NO_QUORUM is attempts.error().reason
+
+
+def test_the_policy_sets_the_longest_pause():
+    """Watches wait longer than operations."""
+    attempts = attempts_of(Policy(pause_ms_max=5000.0))
+    pauses = [attempts.failed(error(Reason.STOPPED, "lost"), 0.0, 1.0).after_ms for _ in range(15)]
+    assert max(pauses) == 5000.0
