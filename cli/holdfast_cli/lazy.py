@@ -2,8 +2,8 @@
 
 The packages of the command line name such modules with `load_on_use`. Import them as a whole:
 
-    from holdfast_cli.placement import plans      # costs nothing
-    plans.split(...)                              # loads the module, and gRPC with it
+    from holdfast_cli.placement import client     # costs nothing
+    client.PlacementClient(...)                   # loads the module, and gRPC with it
 
 Importing a name from inside the module loads it at once, so types are imported under TYPE_CHECKING. A package
 from elsewhere is named below, and imported from here.
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from types import ModuleType
 
-__all__ = ["asyncio", "load_on_use"]
+__all__ = ["asyncio", "load_on_use", "shard_messages"]
 
 
 def load_on_use(package: str, *names: str) -> None:
@@ -43,5 +43,8 @@ def _module(name: str) -> ModuleType:
 
 if TYPE_CHECKING:
     import asyncio
+
+    from holdfast._shared.protocol import shard_messages
 else:
     asyncio = _module("asyncio")
+    shard_messages = _module("holdfast._shared.protocol.shard_messages")

@@ -22,7 +22,7 @@ else:
         click.ParamType
     )
 
-# The planner's policies, as they are typed. placement/planning.py maps them to their numbers.
+# The planner's policies, as they are typed. admin/plan.py maps them to the enum.
 POLICIES = ("split-by-size", "split-by-load", "merge", "balance", "replace", "drain")
 
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(?:i?b?)|b|bytes?)?\Z", re.IGNORECASE)

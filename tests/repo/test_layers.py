@@ -122,7 +122,7 @@ STOPS_AT = {
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",
         "holdfast._shared.network.channels",
-        "holdfast_cli.placement.client",
+        "holdfast_cli.admin.*",  # only as types
         "holdfast_cli.placement.*",
         "holdfast_cli.backup.*",
         "holdfast_node.access.*",

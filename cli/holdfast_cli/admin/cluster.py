@@ -13,8 +13,9 @@ from holdfast_cli.admin.problems import find_problems
 from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, cluster_options, note, noun, verb
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import count_text, print_json, print_table, size_text
-from holdfast_cli.placement import connection, plans
+from holdfast_cli.placement import connection
 from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.messages import node_state, scheduling_state
 from holdfast_cli.placement.overview import (
     Overview,
     fetch_overview,
@@ -22,13 +23,13 @@ from holdfast_cli.placement.overview import (
     note_unanswered,
     placement_fields,
     placement_text,
-    scheduling_state,
     shard_row_fields,
 )
 
 if TYPE_CHECKING:
-    from holdfast_cli.placement.client import NodeFacts, PlacementClient
-    from holdfast_cli.placement.plans import PlanFacts
+    from holdfast.v1.placement_pb2 import Node, Plan
+
+    from holdfast_cli.placement.client import PlacementClient
 
 EXAMPLES = """
 # Show nodes, shards and sizes
@@ -115,9 +116,10 @@ def status(options: Options) -> None:
     note_unanswered(overview)
 
 
-def _state_text(overview: Overview, node: NodeFacts) -> str:
+def _state_text(overview: Overview, node: Node) -> str:
     """The state of a node as other nodes see it, unless it did not answer this command."""
-    return "no answer" if node.state == "up" and node.id in overview.unanswered else node.state
+    state = node_state(node)
+    return "no answer" if state == "up" and node.id in overview.unanswered else state
 
 
 def _content_text(rows: list[dict[str, Any]]) -> str:
@@ -141,13 +143,13 @@ async def _overview_and_plans(placement: PlacementClient) -> tuple[Overview, Run
 class RunningPlans(NamedTuple):
     """The running plans. None: they are not known, and why. No reason: the server is too old for plans."""
 
-    plans: list[PlanFacts] | None
+    plans: list[Plan] | None
     why: str = ""
 
 
 async def _running_plans(placement: PlacementClient) -> RunningPlans:
     try:
-        return RunningPlans(await plans.plans(placement, ended=False))
+        return RunningPlans(list((await placement.ask("ListPlans")).plans))
     except connection.UnsupportedVerbError:
         return RunningPlans(None)
     except (CommandError, HoldfastError) as problem:

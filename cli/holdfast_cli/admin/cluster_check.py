@@ -24,7 +24,6 @@ from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, cluster_opt
 from holdfast_cli.output import namespace_text, print_json, print_table
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.placement import comparison as replicas
-from holdfast_cli.placement import planning, plans
 from holdfast_cli.placement.calls import ask_placement
 from holdfast_cli.placement.overview import Overview, best_replica
 
@@ -73,13 +72,13 @@ async def _planner_problems(placement: PlacementClient, overview: Overview) -> l
     Not checked if the placement group does not answer, or is too old to have a planner.
     """
     try:
-        running = await plans.plans(placement, ended=False)
-        settings = await planning.planning(placement)
+        running = (await placement.ask("ListPlans")).plans
+        settings = (await placement.ask("GetPlanning")).planning
     except (CommandError, HoldfastError) as problem:
         note(f"plans and balance were not checked: {problem}")
         return []
     found = list(plan_problems(running, time.time() * 1000))
-    if "balance" in settings.paused:
+    if settings.POLICY_BALANCE in settings.paused:
         note("balance was not checked: balancing is paused (`holdfast plan resume balance`)")
         return found
     if any(best_replica(shard, overview.replicas) is None for shard in overview.shards):

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from holdfast_cli.commands import Options, cluster_options, note, verb
 from holdfast_cli.output import count_text, print_json, print_table
-from holdfast_cli.placement import upgrade
-from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.calls import ask_placement, request
+from holdfast_cli.placement.messages import json_fields
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import Upgrade
 
 EXAMPLES = """
 # Show the version of each node, and what the next feature level waits for
@@ -34,7 +37,11 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
     Upgraded nodes keep the formats of the active feature level, so you can put the old version back.
     --finalize activates the new level. It needs all nodes, and older versions refuse their data afterwards.
     """
-    found = ask_placement(options, upgrade.finalize if finalize else upgrade.status, writes=finalize)
+    if finalize:
+        answer = ask_placement(options, lambda placement: placement.finalize_upgrade(), writes=True)
+    else:
+        answer = request(options, "GetUpgrade")
+    found = _upgrade_fields(answer.upgrade, changed=finalize and answer.changed)
     if options.is_json:
         print_json(found)
         return
@@ -43,6 +50,23 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
         [tuple(node.values()) for node in found["nodes"]],
     )
     _note_level(found)
+
+
+def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> dict[str, Any]:
+    return {
+        "active_level": upgrade.active_level,
+        "next_level": upgrade.next_level if upgrade.next_level > upgrade.active_level else None,
+        "changed": changed,
+        **json_fields(upgrade, "brings waits_for groups_behind incarnation"),
+        "nodes": [
+            {
+                **json_fields(node, "id address"),
+                "state": "up" if node.up else "down",
+                **json_fields(node, "version? program_level? stored_level?"),
+            }
+            for node in upgrade.nodes
+        ],
+    }
 
 
 def _note_level(found: dict[str, Any]) -> None:

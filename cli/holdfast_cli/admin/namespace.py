@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast.keys import NAMESPACE
 
-from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, noun, verb
 from holdfast_cli.confirmation import confirm_deletion
-from holdfast_cli.output import bytes_field, parse_bytes, print_json, print_table, size_text
+from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES
-from holdfast_cli.placement import namespaces
-from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.calls import print_change, request
+from holdfast_cli.placement.messages import json_fields, word
 
 if TYPE_CHECKING:
-    from holdfast_cli.placement.client import PlacementClient
-    from holdfast_cli.placement.namespaces import NamespaceChange, NamespaceFacts
+    from holdfast.v1.placement_pb2 import Namespace
 
 EXAMPLES = """
 # List all namespaces with their policies and sizes
@@ -67,6 +65,9 @@ $ holdfast namespace delete fleet --confirm fleet
 $ holdfast namespace delete fleet --dry-run
 """
 
+# The value of --noevict -> the field of a request.
+_EVICTIONS = {True: "EVICTION_NOEVICT", False: "EVICTION_CLOCK", None: None}
+
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
@@ -78,27 +79,33 @@ def register(root: click.Group) -> None:
     verb(group, "delete", _DELETE)(delete)
 
 
-def namespace_fields(namespace: NamespaceFacts) -> dict[str, Any]:
+def _with_defaults(namespace: Namespace) -> Namespace:
+    """Fills in the settings for which a server sends 0 to mean the default."""
+    namespace.eviction = namespace.eviction or namespace.EVICTION_CLOCK
+    namespace.replicas = namespace.replicas or 3
+    namespace.unit_separator = namespace.unit_separator or b"/"
+    return namespace
+
+
+def _namespaces(options: Options) -> list[Namespace]:
+    found = request(options, "ListNamespaces").namespaces
+    return sorted(map(_with_defaults, found), key=lambda namespace: namespace.name)
+
+
+def namespace_fields(namespace: Namespace) -> dict[str, Any]:
     """The JSON fields of a namespace. A null budget is the default budget."""
     return {
-        "name": namespace.name,
-        "budget_bytes": namespace.budget_bytes or None,
-        "eviction": namespace.eviction,
-        "strict_ttl": namespace.strict_ttl,
-        "replicas": namespace.replicas,
-        "unit_parts": namespace.unit_parts,
-        **bytes_field("unit_separator", namespace.unit_separator),
-        "hashed": namespace.hashed,
-        "shards": namespace.shards,
+        **json_fields(namespace, "name budget_bytes? eviction strict_ttl replicas unit_parts unit_separator"),
+        **json_fields(namespace, "hashed shards"),
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
         "uncounted_shards": namespace.uncounted_shards,
     }
 
 
-def _policy_text(namespace: NamespaceFacts) -> str:
+def _policy_text(namespace: Namespace) -> str:
     budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
-    words = [f"eviction {namespace.eviction}", f"budget {budget}", f"{namespace.replicas} replicas"]
+    words = [f"eviction {word(namespace, 'eviction')}", f"budget {budget}", f"{namespace.replicas} replicas"]
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
@@ -109,7 +116,7 @@ def _policy_text(namespace: NamespaceFacts) -> str:
 @click.pass_obj
 def list_namespaces(options: Options) -> None:
     """Lists all namespaces with their policies and sizes."""
-    found = ask_placement(options, namespaces.namespaces)
+    found = _namespaces(options)
     if options.is_json:
         print_json([namespace_fields(entry) for entry in found])
         return
@@ -119,7 +126,7 @@ def list_namespaces(options: Options) -> None:
     )
 
 
-def _content_texts(namespace: NamespaceFacts) -> tuple[str | None, str | None]:
+def _content_texts(namespace: Namespace) -> tuple[str | None, str | None]:
     """The number of keys and their size. `>=`: some shards have no leader that reports them."""
     if namespace.uncounted_shards >= namespace.shards > 0:
         return None, None
@@ -132,7 +139,7 @@ def _content_texts(namespace: NamespaceFacts) -> tuple[str | None, str | None]:
 @click.pass_obj
 def show(options: Options, name: str) -> None:
     """Shows one namespace with its policy and size."""
-    known = ask_placement(options, namespaces.namespaces)
+    known = _namespaces(options)
     found = next((entry for entry in known if entry.name == name), None)
     if found is None:
         names = ", ".join(entry.name for entry in known) or "none"
@@ -144,21 +151,11 @@ def show(options: Options, name: str) -> None:
     print_table(("FIELD", "VALUE"), rows)
 
 
-def _change(
-    options: Options, change: Callable[[PlacementClient], Coroutine[Any, Any, NamespaceChange]], text: str, *,
-    dry_run: bool,
-) -> None:  # fmt: skip
-    """Sends a request that changes a namespace. Prints the server's sentence about it, or else `text`."""
-    changed = ask_placement(
-        options, change, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
-    )
-    if options.is_json:
-        fields = namespace_fields(changed.namespace)
-        print_json({**fields, "explanation": changed.explanation, "dry_run": dry_run})
-        return
-    note(changed.explanation or text)
-    if dry_run:
-        note("dry run: nothing was changed")
+def _change(options: Options, method: str, text: str, **fields: Any) -> None:
+    """Sends a request that changes a namespace. text: what to say if the server explains nothing."""
+    changed = request(options, method, next_step="`holdfast namespace list` shows the namespaces", **fields)
+    found = namespace_fields(_with_defaults(changed.namespace))
+    print_change(options, found, changed.explanation, text, dry_run=fields["dry_run"])
 
 
 def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | None) -> bytes:
@@ -205,10 +202,16 @@ BUDGET = click.option(
 @cluster_options
 @click.pass_obj
 def create(
-    options: Options, name: str, budget_bytes: int | None, noevict: bool, strict_ttl: bool, replicas: int,
-    unit_parts: int, unit_separator: bytes, hashed: bool, shards: int | None, cuts: tuple[str, ...],
+    options: Options,
+    /,
+    name: str,
+    noevict: bool,
+    hashed: bool,
+    shards: int | None,
+    cuts: tuple[str, ...],
     dry_run: bool,
-) -> None:  # fmt: skip
+    **policy: Any,
+) -> None:
     """Creates a namespace.
 
     NAME has 1 to 64 characters of a-z 0-9 . _ - and starts and ends with a letter or digit.
@@ -223,21 +226,15 @@ def create(
         raise click.UsageError("--cut does not work with --hashed, which splits by hash: use --shards")
     if not hashed and shards not in (None, len(at) + 1):
         raise click.UsageError(f"--shards {shards} needs {shards - 1} --cut options, or --hashed")
-    wanted = namespaces.NamespaceFacts(
-        name=name,
-        budget_bytes=budget_bytes or 0,
-        eviction="noevict" if noevict else "clock",
-        strict_ttl=strict_ttl,
-        replicas=replicas,
-        unit_parts=unit_parts,
-        unit_separator=unit_separator,
-        hashed=hashed,
-        shards=shards or len(at) + 1,
-    )
     _change(
-        options, lambda placement: namespaces.create(placement, wanted, cuts=at, dry_run=dry_run),
-        f"namespace {name} is created", dry_run=dry_run,
-    )  # fmt: skip
+        options,
+        "CreateNamespace",
+        f"namespace {name} is created",
+        namespace={"name": name, "eviction": _EVICTIONS[noevict], "hashed": hashed, **policy},
+        shards=shards or len(at) + 1,
+        cuts=at,
+        dry_run=dry_run,
+    )
 
 
 @click.argument("name")
@@ -252,24 +249,15 @@ def create(
 @dry_run_option
 @cluster_options
 @click.pass_obj
-def set_policy(
-    options: Options, name: str, budget_bytes: int | None, noevict: bool | None, strict_ttl: bool | None,
-    replicas: int | None, dry_run: bool,
-) -> None:  # fmt: skip
+def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bool, **policy: Any) -> None:
     """Changes the policy of a namespace.
 
     Settings without an option stay as they are. --unit and --hashed of `namespace create` cannot be changed.
     """
-    if (budget_bytes, noevict, strict_ttl, replicas) == (None, None, None, None):
+    if {noevict, *policy.values()} == {None}:
         raise click.UsageError("nothing to change: give --budget, --noevict, --strict-ttl or --replicas")
-    _change(
-        options,
-        lambda placement: namespaces.set_policy(
-            placement, name, budget_bytes=budget_bytes, noevict=noevict, strict_ttl=strict_ttl,
-            replicas=replicas, dry_run=dry_run,
-        ),
-        f"namespace {name} is changed", dry_run=dry_run,
-    )  # fmt: skip
+    text = f"namespace {name} is changed"
+    _change(options, "SetNamespace", text, name=name, eviction=_EVICTIONS[noevict], dry_run=dry_run, **policy)
 
 
 @click.argument("name")
@@ -286,7 +274,5 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
         options.note_cluster()
         confirm_deletion(name, confirm)
     _change(
-        options,
-        lambda placement: namespaces.delete(placement, name, name, dry_run=dry_run),
-        f"namespace {name} is deleted", dry_run=dry_run,
-    )  # fmt: skip
+        options, "DeleteNamespace", f"namespace {name} is deleted", name=name, confirm=name, dry_run=dry_run
+    )

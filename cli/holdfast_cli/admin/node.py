@@ -9,21 +9,21 @@ import click
 
 from holdfast_cli.admin import node_drain, node_reset, node_settings
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.lazy import shard_messages
 from holdfast_cli.output import age_text, namespace_text, print_json, print_table, range_text, size_text
 from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.messages import is_placed, node_state, scheduling_state
 from holdfast_cli.placement.overview import (
     Overview,
     fetch_overview,
     node_fields,
     replica_fields,
-    scheduling_state,
     unknown_replica_fields,
 )
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
-
-    from holdfast_cli.placement.client import NodeFacts
+    from holdfast.v1.placement_pb2 import Node
 
 EXAMPLES = """
 # List all nodes
@@ -88,15 +88,15 @@ def list_nodes(options: Options) -> None:
     )
 
 
-def _scheduling_text(node: NodeFacts) -> str:
+def _scheduling_text(node: Node) -> str:
     """The node's scheduling state with its details."""
     now_ms = time.time() * 1000
-    text = scheduling_state(node, now_ms)
+    text = scheduling_state(node)
     if text == "cordoned":
         text += f" for {age_text((node.cordoned_until_ms - now_ms) / 1000)} more"
-    if node.is_placed:
+    if is_placed(node):
         text += f", weight {node.weight}" + f", busy {node.busy_percent} %" * (node.heard_ms_ago > 0)
-    labels = ",".join(f"{name}={value}" for name, value in node.labels)
+    labels = ",".join(f"{name}={value}" for name, value in sorted(node.labels.items()))
     return text + (f", labels {labels}" if labels else "")
 
 
@@ -124,7 +124,7 @@ def show(options: Options, node: int) -> None:
         return
     pid = found.pid or "unknown"
     note(
-        f"node {node} at {found.address}: {found.state}, pid {pid}, clock offset"
+        f"node {node} at {found.address}: {node_state(found)}, pid {pid}, clock offset"
         f" {found.clock_offset_ms:+d} ms"
     )
     note(_scheduling_text(found))
@@ -146,7 +146,11 @@ def show(options: Options, node: int) -> None:
 def _replicas_on(overview: Overview, node: int) -> list[tuple[Shard, dict[str, Any]]]:
     """The replicas on a node. If it does not answer, those of the map, without their state."""
     if node not in overview.unanswered:
-        return [(entry.shard, replica_fields(entry)) for entry in overview.replicas if entry.node == node]
+        return [
+            (shard_messages.shard_of(entry.status.shard), replica_fields(entry))
+            for entry in overview.replicas
+            if entry.node == node
+        ]
     return [
         (shard, unknown_replica_fields(node))
         for shard in overview.groups

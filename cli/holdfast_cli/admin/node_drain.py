@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from holdfast_cli.admin.node_settings import change_node, print_change
+from holdfast_cli.admin.node_settings import NEXT_STEP
 from holdfast_cli.commands import (
     EXIT_REFUSED,
     CommandError,
@@ -18,12 +18,15 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.output import count_text
 from holdfast_cli.parameters import ID
-from holdfast_cli.placement import nodes
-from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.calls import ask_placement, print_change, request
+from holdfast_cli.placement.messages import is_placed
+from holdfast_cli.placement.overview import node_fields
 from holdfast_cli.placement.progress import Step, wait_option, wait_until_done
 
 if TYPE_CHECKING:
-    from holdfast_cli.placement.client import NodeFacts, PlacementClient
+    from holdfast.v1.placement_pb2 import Node
+
+    from holdfast_cli.placement.client import PlacementClient
 
 EXAMPLES = """
 # Move all replicas off node 3 and wait until it has none
@@ -47,7 +50,7 @@ class DrainState(NamedTuple):
 
     replicas: int
     is_draining: bool
-    node: NodeFacts | None
+    node: Node | None
 
 
 async def read_state(placement: PlacementClient, node: int) -> DrainState:
@@ -60,11 +63,11 @@ async def read_state(placement: PlacementClient, node: int) -> DrainState:
     known = await placement.nodes()
     # The list has the placement group's data of all nodes, or of none if its leader does not answer. A single
     # node may lack it: `is_placed` is false for an initial node that has never started.
-    if not any(entry.is_placed for entry in known):
+    if not any(is_placed(entry) for entry in known):
         raise CommandError("the placement group does not answer")
     found = next((entry for entry in known if entry.id == node), None)
     mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in shards.shards)
-    counted = found.replicas if found is not None and found.is_placed else 0
+    counted = found.replicas if found is not None and is_placed(found) else 0
     own = group is not None and any(replica.node == node for replica in group.replicas)
     return DrainState(max(mapped, counted) + own, found is not None and found.draining, found)
 
@@ -106,19 +109,15 @@ def drain(options: Options, node: int, wait: bool, dry_run: bool) -> None:
 
     The node gets no new replicas either. `holdfast node uncordon` cancels the drain.
     """
-    changed = change_node(
-        options,
-        lambda placement: nodes.update(placement, node, draining=True, dry_run=dry_run),
-        dry_run=dry_run,
-    )
+    changed = request(options, "SetNode", node=node, draining=True, dry_run=dry_run, next_step=NEXT_STEP)
     if dry_run or not wait:
         text = f"node {node} is draining; `holdfast node drain {node} --wait` waits until it has no replicas"
-        print_change(options, changed, text, dry_run=dry_run)
+        print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
         return
     if not options.is_json:
         note(changed.explanation or f"node {node} is draining")
     state = wait_until_drained(options, node)
     text = f"node {node} has no replicas"
-    print_change(options, changed._replace(node=state.node or changed.node, explanation=text), text)
+    print_change(options, node_fields(state.node or changed.node), text, text, dry_run=False)
     if not options.is_json:
         note(f"to remove it from the cluster: holdfast node remove {node}")

@@ -7,21 +7,15 @@ how.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, verb
-from holdfast_cli.output import age_text, print_json
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
+from holdfast_cli.output import age_text
 from holdfast_cli.parameters import ID, LABEL, MILLISECONDS
-from holdfast_cli.placement import nodes
-from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.calls import print_change, request
 from holdfast_cli.placement.overview import node_fields
-
-if TYPE_CHECKING:
-    from holdfast_cli.placement.client import PlacementClient
-    from holdfast_cli.placement.nodes import NodeChange
 
 _ADD = """
 # Register a node before it joins, with its zone
@@ -65,6 +59,7 @@ $ holdfast node remove 3 --dry-run
 
 # A cordon is for maintenance. To take a node out of service for longer, drain it.
 CORDON_MS = 10 * 60_000
+NEXT_STEP = "`holdfast node list` shows the nodes"
 
 LABELS = click.option(
     "--label", "labels", type=LABEL, multiple=True, help="Label, such as disk=ssd. May be repeated."
@@ -80,22 +75,10 @@ def register(group: click.Group) -> None:
     verb(group, "remove", _REMOVE)(remove)
 
 
-def change_node(
-    options: Options, change: Callable[[PlacementClient], Coroutine[Any, Any, NodeChange]], *, dry_run: bool,
-    next_step: str = "`holdfast node list` shows the nodes",
-) -> NodeChange:  # fmt: skip
-    """Sends a request that changes a node."""
-    return ask_placement(options, change, writes=not dry_run, next_step=next_step)
-
-
-def print_change(options: Options, changed: NodeChange, text: str, *, dry_run: bool = False) -> None:
-    """Prints the node as JSON, or the server's sentence about the change; without one, `text`."""
-    if options.is_json:
-        print_json({**node_fields(changed.node), "explanation": changed.explanation, "dry_run": dry_run})
-        return
-    note(changed.explanation or text)
-    if dry_run:
-        note("dry run: nothing was changed")
+def _change(options: Options, method: str, text: str, *, next_step: str = NEXT_STEP, **fields: Any) -> None:
+    """Sends a request that changes a node. text: what to say if the server explains nothing."""
+    changed = request(options, method, next_step=next_step, **fields)
+    print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=fields["dry_run"])
 
 
 @click.argument("address", metavar="HOST:PORT")
@@ -123,15 +106,17 @@ def add(
         raise click.BadParameter(f"{address!r} is not HOST:PORT", param_hint="HOST:PORT")
     if weight == 0:
         raise click.UsageError("--weight 0: add the node first, then use `holdfast node set ID --weight 0`")
-    changed = change_node(
+    text = f"{address} is registered; start it there: holdfast serve --join {options.endpoints.split(',')[0]}"
+    _change(
         options,
-        lambda placement: nodes.add(
-            placement, address, zone=zone, labels=labels, weight=weight or 0, dry_run=dry_run
-        ),
+        "AddNode",
+        text,
+        address=address,
+        zone=zone,
+        labels=dict(labels),
+        weight=weight,
         dry_run=dry_run,
     )
-    text = f"{address} is registered; start it there: holdfast serve --join {options.endpoints.split(',')[0]}"
-    print_change(options, changed, text, dry_run=dry_run)
 
 
 @click.argument("node", type=ID)
@@ -155,14 +140,17 @@ def set_node(
     """
     if weight is None and zone is None and not labels and not drop_labels:
         raise click.UsageError("nothing to change: give --weight, --zone, --label or --drop-label")
-    changed = change_node(
+    _change(
         options,
-        lambda placement: nodes.update(
-            placement, node, weight=weight, zone=zone, labels=labels, drop_labels=drop_labels, dry_run=dry_run
-        ),
+        "SetNode",
+        f"node {node} is changed",
+        node=node,
+        weight=weight,
+        zone=zone,
+        set_labels=dict(labels),
+        drop_labels=drop_labels,
         dry_run=dry_run,
     )
-    print_change(options, changed, f"node {node} is changed", dry_run=dry_run)
 
 
 @click.argument("node", type=ID)
@@ -181,14 +169,9 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
     """
     if not for_ms:
         raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
-    changed = change_node(
-        options,
-        lambda placement: nodes.update(placement, node, cordon_ms=for_ms, dry_run=dry_run),
-        dry_run=dry_run,
-    )
     until = time.strftime("%H:%M:%S", time.localtime(time.time() + for_ms / 1000))
     text = f"node {node} is cordoned for {age_text(for_ms / 1000)}, until {until}"
-    print_change(options, changed, text, dry_run=dry_run)
+    _change(options, "SetNode", text, node=node, cordon_ms=for_ms, dry_run=dry_run)
 
 
 @click.argument("node", type=ID)
@@ -197,12 +180,8 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
 @click.pass_obj
 def uncordon(options: Options, node: int, dry_run: bool) -> None:
     """Ends a cordon or a drain: the node gets replicas again."""
-    changed = change_node(
-        options,
-        lambda placement: nodes.update(placement, node, cordon_ms=0, draining=False, dry_run=dry_run),
-        dry_run=dry_run,
-    )
-    print_change(options, changed, f"node {node} gets replicas again", dry_run=dry_run)
+    text = f"node {node} gets replicas again"
+    _change(options, "SetNode", text, node=node, cordon_ms=0, draining=False, dry_run=dry_run)
 
 
 @click.argument("node", type=ID)
@@ -215,9 +194,9 @@ def remove(options: Options, node: int, dry_run: bool) -> None:
     Refused while the node has replicas: drain it first. Its id is never used again. Stop its process
     afterwards.
     """
-    changed = change_node(
-        options, lambda placement: nodes.remove(placement, node, dry_run=dry_run), dry_run=dry_run,
-        next_step=f"`holdfast node show {node}` lists its replicas, `holdfast node drain {node} --wait` moves"
-        " them to other nodes",
-    )  # fmt: skip
-    print_change(options, changed, f"node {node} is removed; stop its process", dry_run=dry_run)
+    next_step = (
+        f"`holdfast node show {node}` lists its replicas, `holdfast node drain {node} --wait` moves them to"
+        " other nodes"
+    )
+    text = f"node {node} is removed; stop its process"
+    _change(options, "RemoveNode", text, node=node, dry_run=dry_run, next_step=next_step)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.admin.plan_output import print_plan, print_plans
+from holdfast_cli.admin.plan_output import print_plan, print_plans, report_plan
 from holdfast_cli.commands import (
     EXIT_REFUSED,
     CommandError,
@@ -16,9 +16,9 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.parameters import ID
-from holdfast_cli.placement import plans
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.progress import follow_plan, print_follow_hint, require_phase, wait_option
+from holdfast_cli.placement.calls import request
+from holdfast_cli.placement.messages import has_ended, word
+from holdfast_cli.placement.progress import follow_plan, require_phase, wait_option
 
 EXAMPLES = """
 # List the running plans
@@ -73,8 +73,8 @@ def register(root: click.Group) -> None:
 @click.pass_obj
 def list_plans(options: Options) -> None:
     """Lists the running plans."""
-    answer = ask_placement(options, lambda placement: plans.plans(placement, ended=False))
-    running = [plan for plan in answer if not plan.has_ended]
+    answer = request(options, "ListPlans").plans
+    running = [plan for plan in answer if not has_ended(plan)]
     print_plans(options, running)
     if not running:
         note("no plan is running; `holdfast plan explain` shows what the planner would do next")
@@ -88,8 +88,8 @@ def list_plans(options: Options) -> None:
 def history(options: Options, limit: int) -> None:
     """Lists plans that ended, the newest first."""
     # The answer starts with the running plans: ask for some more.
-    answer = ask_placement(options, lambda placement: plans.plans(placement, ended=True, limit=limit + 100))
-    print_plans(options, [plan for plan in answer if plan.has_ended][:limit])
+    answer = request(options, "ListPlans", ended=True, limit=limit + 100).plans
+    print_plans(options, [plan for plan in answer if has_ended(plan)][:limit])
 
 
 @click.argument("plan", type=ID)
@@ -98,8 +98,8 @@ def history(options: Options, limit: int) -> None:
 @click.pass_obj
 def show(options: Options, plan: int, wait: bool) -> None:
     """Shows a plan: its shards, its reason, its progress."""
-    found = ask_placement(options, lambda placement: plans.plan(placement, plan), next_step=NEXT_STEP)
-    if wait and not found.has_ended:
+    found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
+    if wait and not has_ended(found):
         found = follow_plan(options, plan)
     print_plan(options, found)
     if wait:
@@ -117,20 +117,13 @@ def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
     The shards stay as they were. Refused once the source shards are sealed.
     """
     if dry_run:
-        found = ask_placement(options, lambda placement: plans.plan(placement, plan), next_step=NEXT_STEP)
-        if not found.can_be_cancelled:
-            raise CommandError(f"plan {plan} is {found.phase}: it can no longer be cancelled", EXIT_REFUSED)
+        found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
+        phase = word(found, "phase")
+        if phase not in ("unspecified", "prepare"):
+            raise CommandError(f"plan {plan} is {phase}: it can no longer be cancelled", EXIT_REFUSED)
         print_plan(options, found, dry_run=True)
         note("it can be cancelled")
         return
-    found = ask_placement(
-        options,
-        lambda placement: plans.cancel(placement, plan),
-        writes=True,
-        next_step=f"`holdfast op show {plan}` shows its progress",
-    )
-    if wait and not found.has_ended:
-        found = follow_plan(options, plan)
-    print_plan(options, found)
-    print_follow_hint(found)
-    require_phase(found, "cancelled")
+    next_step = f"`holdfast op show {plan}` shows its progress"
+    found = request(options, "CancelPlan", id=plan, next_step=next_step).plan
+    report_plan(options, found, wait=wait, wanted="cancelled")

@@ -10,11 +10,11 @@ from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, noun, verb
 from holdfast_cli.output import print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES, MILLISECONDS, POLICIES
-from holdfast_cli.placement import planning
-from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.calls import request
+from holdfast_cli.placement.messages import json_fields, word
 
 if TYPE_CHECKING:
-    from holdfast_cli.placement.planning import PlanningFacts, ProposalFacts
+    from holdfast.v1.placement_pb2 import Planning, Proposal
 
 EXAMPLES = """
 # Show what the planner would do now, and why
@@ -56,6 +56,10 @@ _EXPLAIN = """
 $ holdfast plan explain
 """
 
+_FIELDS = (
+    "paused split_bytes merge_bytes plans_max copy_bytes_per_s replace_after_ms busy_percent idle_percent"
+    " skew_percent"
+)
 _SIZES = {"split_bytes", "merge_bytes", "copy_bytes_per_s"}
 
 
@@ -74,31 +78,28 @@ def policies_arguments(function: Any) -> Any:
     return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
 
 
-def _chosen(policies: tuple[str, ...], every: bool) -> tuple[str, ...]:
+def _chosen(policies: tuple[str, ...], every: bool) -> list[str]:
+    """The policies as the enum names them."""
     if every == bool(policies):
         raise click.UsageError(f"give one or more policies ({', '.join(POLICIES)}) or --all")
-    return POLICIES if every else tuple(dict.fromkeys(policies))
+    return ["POLICY_" + name.upper().replace("-", "_") for name in dict.fromkeys(policies or POLICIES)]
 
 
 def _set(options: Options, *, dry_run: bool, **changes: Any) -> None:
     """Changes the planner's settings and prints the new ones."""
-    settings = ask_placement(
-        options,
-        lambda placement: planning.set_planning(placement, **changes, dry_run=dry_run),
-        writes=not dry_run,
-    )
-    _print(options, settings, dry_run=dry_run)
+    _print(options, request(options, "SetPlanning", dry_run=dry_run, **changes).planning, dry_run=dry_run)
 
 
-def _print(options: Options, settings: PlanningFacts, *, dry_run: bool = False) -> None:
+def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> None:
+    fields = json_fields(settings, _FIELDS)
     if options.is_json:
-        print_json({**settings._asdict(), "paused": list(settings.paused), "dry_run": dry_run})
+        print_json({**fields, "dry_run": dry_run})
         return
-    rows: list[tuple[str, object]] = [("paused", list(settings.paused) or "none")]
-    for name, number in settings._asdict().items():
+    rows: list[tuple[str, object]] = [("paused", fields.pop("paused") or "none")]
+    for name, number in fields.items():
         if name == "replace_after_ms":
             rows.append(("replace-after", f"{number / 1000:g} s"))
-        elif name != "paused":
+        else:
             rows.append((name.replace("_", "-"), size_text(number) if name in _SIZES else number))
     print_table(("LIMIT", "VALUE"), rows)
     if dry_run:
@@ -158,7 +159,7 @@ def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
     """
     wanted = {name: number for name, number in values.items() if number is not None}
     if not wanted:
-        _print(options, ask_placement(options, planning.planning))
+        _print(options, request(options, "GetPlanning").planning)
         return
     if 0 in wanted.values():
         raise click.UsageError(
@@ -167,25 +168,25 @@ def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
     _set(options, limits=wanted, dry_run=dry_run)
 
 
-def proposal_fields(proposal: ProposalFacts) -> dict[str, Any]:
+def proposal_fields(proposal: Proposal) -> dict[str, Any]:
     """The JSON fields of a proposal: either a plan or a leadership transfer."""
     transfer = {"shard": proposal.transfer_group, "to": proposal.transfer_to}
     return {
-        "policy": proposal.policy,
-        "plan": plan_fields(proposal.plan) if proposal.plan else None,
+        "policy": word(proposal, "policy"),
+        "plan": plan_fields(proposal.plan) if proposal.HasField("plan") else None,
         "transfer": transfer if proposal.transfer_group else None,
         "why": proposal.why,
     }
 
 
-def _action_text(proposal: ProposalFacts) -> str:
+def _action_text(proposal: Proposal) -> str:
     if proposal.transfer_group:
         return f"transfer leadership of shard {proposal.transfer_group} to node {proposal.transfer_to}"
-    if proposal.plan is None:
+    if not proposal.HasField("plan"):
         return "nothing"
     plan = proposal.plan
-    text = f"{plan.kind} {', '.join(str(shard.group) for shard in plan.sources)}"
-    if plan.kind != "move" or not plan.targets:
+    text = f"{word(plan, 'kind')} {', '.join(str(shard.group) for shard in plan.sources)}"
+    if plan.kind != plan.KIND_MOVE or not plan.targets:
         return text
     return f"{text} to nodes {','.join(str(replica.node) for replica in plan.targets[0].replicas)}"
 
@@ -198,13 +199,14 @@ def explain(options: Options) -> None:
     Actions are in the planner's order. For each policy that does nothing it shows the reason. Nothing is
     changed.
     """
-    found = ask_placement(options, planning.explain)
+    found = request(options, "ExplainPlanning")
     if options.is_json:
         print_json({"proposals": [proposal_fields(p) for p in found.proposals], "idle": list(found.idle)})
         return
     if found.proposals:
         print_table(
-            ("POLICY", "ACTION", "REASON"), [(p.policy, _action_text(p), p.why) for p in found.proposals]
+            ("POLICY", "ACTION", "REASON"),
+            [(word(p, "policy"), _action_text(p), p.why) for p in found.proposals],
         )
     else:
         click.echo("nothing to do")

@@ -7,30 +7,27 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from holdfast_cli.commands import Options, note
+from holdfast_cli.lazy import shard_messages
 from holdfast_cli.output import age_text, namespace_text, print_json, print_table, range_text, shard_fields
+from holdfast_cli.placement.messages import has_ended, json_fields, progress_text, word
+from holdfast_cli.placement.progress import follow_plan, require_phase
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
+    from holdfast.v1.placement_pb2 import Plan
 
-    from holdfast_cli.placement.plans import PlanFacts
 
-
-def plan_fields(plan: PlanFacts) -> dict[str, Any]:
+def plan_fields(plan: Plan) -> dict[str, Any]:
     """The JSON fields of a plan. The id is null in a dry run."""
     return {
-        "id": plan.id or None,
-        "kind": plan.kind,
-        "phase": plan.phase,
-        "sources": [shard_fields(shard) for shard in plan.sources],
-        "targets": [shard_fields(shard) for shard in plan.targets],
-        "reason": plan.reason,
-        "progress": plan.progress,
-        "created_ms": plan.created_ms or None,
-        "ended_ms": plan.ended_ms or None,
+        **json_fields(plan, "id? kind phase"),
+        "sources": [shard_fields(shard_messages.shard_of(shard)) for shard in plan.sources],
+        "targets": [shard_fields(shard_messages.shard_of(shard)) for shard in plan.targets],
+        **json_fields(plan, "reason progress created_ms? ended_ms?"),
     }
 
 
-def print_plans(options: Options, plans: Iterable[PlanFacts]) -> None:
+def print_plans(options: Options, plans: Iterable[Plan]) -> None:
     """Prints plans as a table or as one JSON list."""
     if options.is_json:
         print_json([plan_fields(plan) for plan in plans])
@@ -39,7 +36,7 @@ def print_plans(options: Options, plans: Iterable[PlanFacts]) -> None:
         print_table(columns, map(_plan_row, plans))
 
 
-def _plan_row(plan: PlanFacts) -> tuple[object, ...]:
+def _plan_row(plan: Plan) -> tuple[object, ...]:
     started = duration = None
     if plan.created_ms:
         now_ms = time.time() * 1000
@@ -47,23 +44,42 @@ def _plan_row(plan: PlanFacts) -> tuple[object, ...]:
         duration = age_text(((plan.ended_ms or now_ms) - plan.created_ms) / 1000)
     sources = [shard.group for shard in plan.sources]
     targets = [shard.group or "?" for shard in plan.targets]
-    return (plan.id, plan.kind, plan.phase, sources, targets, started, duration, plan.progress)
+    return (
+        plan.id,
+        word(plan, "kind"),
+        word(plan, "phase"),
+        sources,
+        targets,
+        started,
+        duration,
+        plan.progress,
+    )
 
 
-def print_plan(options: Options, plan: PlanFacts, *, dry_run: bool = False) -> None:
+def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
     """Prints one plan: its shards to stdout, its phase and reason to stderr."""
     if options.is_json:
         print_json({**plan_fields(plan), "dry_run": dry_run})
         return
     name = f"plan {plan.id}" if plan.id else "plan"
-    note(f"{name}: {plan.kind}, {plan.phase}" + (f": {plan.progress}" if plan.progress else ""))
+    note(f"{name}: {word(plan, 'kind')}, {progress_text(plan)}")
     if plan.reason:
         note(f"reason: {plan.reason}")
-    rows = [("source", *_shard_row(shard)) for shard in plan.sources]
-    rows += [("target", *_shard_row(shard)) for shard in plan.targets]
+    rows = [("source", *_shard_row(shard_messages.shard_of(shard))) for shard in plan.sources]
+    rows += [("target", *_shard_row(shard_messages.shard_of(shard))) for shard in plan.targets]
     print_table(("ROLE", "SHARD", "NAMESPACE", "RANGE", "NODES"), rows)
     if dry_run:
         note("dry run: nothing was changed")
+
+
+def report_plan(options: Options, plan: Plan, *, wait: bool, wanted: str) -> None:
+    """Waits for the end of a plan if `wait`, and prints it. wanted: see `require_phase`."""
+    if wait and not has_ended(plan):
+        plan = follow_plan(options, plan.id)
+    print_plan(options, plan)
+    if not has_ended(plan):
+        note(f"plan {plan.id} is running; follow it with: holdfast op show {plan.id} --wait")
+    require_phase(plan, wanted)
 
 
 def _shard_row(shard: Shard) -> tuple[object, ...]:

@@ -11,13 +11,21 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from holdfast_cli.output import age_text, range_text, size_text
-from holdfast_cli.placement.overview import Overview, best_replica, is_cordoned
+from holdfast_cli.placement.messages import (
+    has_ended,
+    is_placed,
+    node_state,
+    progress_text,
+    scheduling_state,
+    word,
+)
+from holdfast_cli.placement.overview import Overview, best_replica
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
+    from holdfast.v1.placement_pb2 import Node, Plan
 
-    from holdfast_cli.placement.client import NodeFacts, ReplicaFacts
-    from holdfast_cli.placement.plans import PlanFacts
+    from holdfast_cli.placement.client import NodeReplica
 
 # A healthy follower is only behind by the entries in flight.
 LAG_ENTRIES_MAX = 10_000
@@ -47,7 +55,7 @@ def node_problems(overview: Overview) -> Iterable[str]:
     """
     for node in overview.nodes:
         name, why = f"node {node.id} ({node.address})", overview.unanswered.get(node.id)
-        if node.state != "up" and not node.expected:
+        if node_state(node) != "up" and not node.expected:
             yield f"{name} is down" if why else f"{name} answers, but another node has no connection to it"
         elif why:
             yield f"{name} {why}"
@@ -61,7 +69,7 @@ def shard_problems(overview: Overview, shard: Shard) -> Iterable[str]:
     name = group_name(shard) + (f" ({shard.namespace}, {range_text(shard)})" if shard.namespace else "")
     if best is None or best.role != "leader":
         unanswered = overview.unanswered_of(shard)
-        if best is not None and best.has_quorum and best.shard.leader in unanswered:
+        if best is not None and best.status.has_quorum and best.status.shard.leader in unanswered:
             return  # a follower is in contact with the leader, only this command is not
         if 2 * len(unanswered) >= len(shard.replicas):
             count = f"{len(unanswered)} of its {len(shard.replicas)} replicas do not answer"
@@ -70,22 +78,22 @@ def shard_problems(overview: Overview, shard: Shard) -> Iterable[str]:
         effect = "" if shard.namespace else ": until it has one, no plan continues and no node can join"
         yield f"{name} has no leader{effect}"
         return
-    if not best.has_quorum:
+    if not best.status.has_quorum:
         yield f"the leader of {name}, node {best.node}, has no quorum"
     for entry in overview.replicas_of(shard):
-        lag = best.commit_index - entry.applied_index
-        if entry.stopped_because:
-            yield f"the replica of {name} on node {entry.node} has stopped: {entry.stopped_because}"
+        lag = best.status.commit_index - entry.status.applied_index
+        if entry.status.stopped_because:
+            yield f"the replica of {name} on node {entry.node} has stopped: {entry.status.stopped_because}"
         elif lag > LAG_ENTRIES_MAX:
             yield f"the replica of {name} on node {entry.node} is {lag} log entries behind"
 
 
-def spread_problems(shard: Shard, nodes: list[NodeFacts]) -> Iterable[str]:
+def spread_problems(shard: Shard, nodes: list[Node]) -> Iterable[str]:
     """Replicas that could be spread over more zones or hosts."""
     by_id = {node.id: node for node in nodes}
     used = [by_id[replica.node] for replica in shard.replicas if replica.node in by_id]
     usable = [node for node in nodes if _takes_replicas(node)]
-    domains: tuple[tuple[str, Callable[[NodeFacts], str]], ...] = (("zones", _zone), ("hosts", _host))
+    domains: tuple[tuple[str, Callable[[Node], str]], ...] = (("zones", _zone), ("hosts", _host))
     for kind, domain_of in domains:
         possible = min(len(shard.replicas), len({domain_of(node) for node in usable} - {""}))
         actual = len({domain_of(node) for node in used} - {""})
@@ -95,31 +103,31 @@ def spread_problems(shard: Shard, nodes: list[NodeFacts]) -> Iterable[str]:
             yield f"the replicas of {name} (nodes {ids}) use {actual} of {possible} possible {kind}"
 
 
-def _zone(node: NodeFacts) -> str:
+def _zone(node: Node) -> str:
     return node.zone
 
 
-def _host(node: NodeFacts) -> str:
+def _host(node: Node) -> str:
     return node.address.rpartition(":")[0]
 
 
-def plan_problems(plans: Iterable[PlanFacts], now_ms: float) -> Iterable[str]:
+def plan_problems(plans: Iterable[Plan], now_ms: float) -> Iterable[str]:
     """Plans that run for too long."""
     for plan in plans:
         age_s = (now_ms - plan.created_ms) / 1000
-        if plan.created_ms and not plan.has_ended and age_s > OVERDUE_S:
-            progress = plan.phase + (f": {plan.progress}" if plan.progress else "")
-            yield f"plan {plan.id} ({plan.kind}) has been running for {age_text(age_s)}: {progress}"
+        if plan.created_ms and not has_ended(plan) and age_s > OVERDUE_S:
+            name = f"plan {plan.id} ({word(plan, 'kind')})"
+            yield f"{name} has been running for {age_text(age_s)}: {progress_text(plan)}"
 
 
 def skew_problems(
-    shards: list[Shard], nodes: list[NodeFacts], replicas: list[ReplicaFacts], skew_percent: int
+    shards: list[Shard], nodes: list[Node], replicas: list[NodeReplica], skew_percent: int
 ) -> Iterable[str]:
     """Nodes whose data or leaders differ from their share by more than the planner allows.
 
     Only what a move could improve: a difference of one shard is not reported.
     """
-    weights = {node.id: node.weight for node in nodes if _takes_replicas(node)}
+    weights = {node.id: _weight(node) for node in nodes if _takes_replicas(node)}
     if len(weights) < 2:
         return
     leaders = Counter(dict.fromkeys(weights, 0))
@@ -127,7 +135,7 @@ def skew_problems(
     largest = 1
     for shard in shards:
         best = best_replica(shard, replicas)
-        size = best.bytes if best else 0
+        size = best.status.bytes if best else 0
         largest = max(largest, size)
         if best and best.role == "leader" and best.node in weights:
             leaders[best.node] += 1
@@ -142,9 +150,12 @@ def skew_problems(
             yield f"node {node} stores {size_text(size)}; its share is {size_text(round(share))}"
 
 
-def _takes_replicas(node: NodeFacts) -> bool:
-    is_excluded = node.state != "up" or node.expected or node.draining or is_cordoned(node)
-    return not is_excluded and node.weight > 0
+def _takes_replicas(node: Node) -> bool:
+    return node_state(node) == "up" and scheduling_state(node) == "serving" and _weight(node) > 0
+
+
+def _weight(node: Node) -> int:
+    return node.weight if is_placed(node) else 100
 
 
 def _skewed(

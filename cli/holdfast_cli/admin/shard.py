@@ -9,6 +9,7 @@ from holdfast_cli.admin import shard_reshape, shard_top
 from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, note, noun, verb
 from holdfast_cli.output import bytes_text, parse_bytes, print_json, print_table, range_text, size_text
 from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.messages import json_fields
 from holdfast_cli.placement.overview import (
     best_replica,
     fetch_overview,
@@ -104,7 +105,7 @@ def show(options: Options, shard: int) -> None:
     SHARD may also be the id of the placement group.
     """
     overview = ask_placement(options, fetch_overview)
-    found = next((entry for entry in overview.groups if entry.group == shard), None)
+    found = overview.group(shard)
     if found is None:
         ids = ", ".join(str(entry.group) for entry in overview.shards)
         raise CommandError(f"no shard {shard}; the shards are {ids}")
@@ -117,19 +118,14 @@ def show(options: Options, shard: int) -> None:
         note(f"shard {shard}, namespace {found.namespace}, {range_text(found)}")
     else:
         note(placement_text(found, own))
+    names = "role term applied_index commit_index durable_index last_index snapshot_index has_quorum keys"
     print_table(
         ("NODE", "ROLE", "TERM", "APPLIED", "COMMIT", "DURABLE", "LAST", "SNAPSHOT", "QUORUM", "KEYS"),
-        [
-            (
-                e.node, e.role, e.term, e.applied_index, e.commit_index, e.durable_index, e.last_index,
-                e.snapshot_index, e.has_quorum, e.keys,
-            )
-            for e in own
-        ],
-    )  # fmt: skip
+        [(entry.node, *json_fields(entry.status, names).values()) for entry in own],
+    )
     for entry in own:
-        if entry.stopped_because:
-            note(f"the replica on node {entry.node} has stopped: {entry.stopped_because}")
+        if entry.status.stopped_because:
+            note(f"the replica on node {entry.node} has stopped: {entry.status.stopped_because}")
     known = {node.id for node in overview.nodes}
     for missing in sorted({r.node for r in found.replicas} - {entry.node for entry in own}):
         why = "has no replica of it yet" if missing in known else "does not answer"

@@ -5,23 +5,17 @@ The first three start a plan. The cluster carries it out whether or not the comm
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from holdfast_cli.admin.plan_output import print_plan
+from holdfast_cli.admin.plan_output import print_plan, report_plan
 from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, verb
 from holdfast_cli.output import parse_bytes, print_json
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
-from holdfast_cli.placement import plans
-from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.calls import ask_placement, request
 from holdfast_cli.placement.overview import fetch_overview
-from holdfast_cli.placement.progress import follow_plan, print_follow_hint, require_phase, wait_option
-
-if TYPE_CHECKING:
-    from holdfast_cli.placement.client import PlacementClient
-    from holdfast_cli.placement.plans import PlanFacts
+from holdfast_cli.placement.progress import wait_option
 
 _SPLIT = """
 # Split shard 2: keys from device/5 on go to a new shard
@@ -74,20 +68,13 @@ def register(group: click.Group) -> None:
     verb(group, "transfer-leader", _TRANSFER)(transfer_leader)
 
 
-def run_plan(
-    options: Options, start: Callable[[PlacementClient], Coroutine[Any, Any, PlanFacts]], *,
-    dry_run: bool, wait: bool, next_step: str,
-) -> None:  # fmt: skip
-    """Starts a plan, waits for its end if `wait`, and prints it."""
-    plan = ask_placement(options, start, writes=not dry_run, next_step=next_step)
+def _start(options: Options, method: str, *, wait: bool, dry_run: bool, **fields: Any) -> None:
+    """Starts a plan, waits for its end if `wait`, and prints it. fields: see `request`."""
+    plan = request(options, method, dry_run=dry_run, **fields).plan
     if dry_run:
         print_plan(options, plan, dry_run=True)
-        return
-    if wait and not plan.has_ended:
-        plan = follow_plan(options, plan.id)
-    print_plan(options, plan)
-    print_follow_hint(plan)
-    require_phase(plan, "done")
+    else:
+        report_plan(options, plan, wait=wait, wanted="done")
 
 
 @click.argument("shard", type=ID)
@@ -115,11 +102,10 @@ def split(
     key = parse_bytes(at) if at is not None else None
     if key == b"":
         raise click.UsageError("--at: cannot split at the empty key, the first of all keys")
-    run_plan(
-        options, lambda placement: plans.split(placement, shard, key, at_hash, by_load, dry_run),
-        dry_run=dry_run, wait=wait,
-        next_step=f"`holdfast shard show {shard}` shows its key range, `holdfast op list` the running plans",
-    )  # fmt: skip
+    # The four are a oneof, in which False would count as set.
+    where = {"key": key, "place": at_hash, "middle": middle or None, "by_load": by_load or None}
+    next_step = f"`holdfast shard show {shard}` shows its key range, `holdfast op list` the running plans"
+    _start(options, "SplitShard", group=shard, **where, dry_run=dry_run, wait=wait, next_step=next_step)
 
 
 @click.argument("shard", type=ID)
@@ -135,12 +121,11 @@ def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -
     """
     if shard == other:
         raise click.UsageError("SHARD and OTHER are the same shard; give two neighbours")
-    run_plan(
-        options, lambda placement: plans.merge(placement, shard, other, dry_run),
-        dry_run=dry_run, wait=wait,
-        next_step="`holdfast shard list` shows neighbours and their nodes. If the nodes differ, use"
-        f" `holdfast shard move {other} --to ...` first",
-    )  # fmt: skip
+    next_step = (
+        "`holdfast shard list` shows neighbours and their nodes. If the nodes differ, use"
+        f" `holdfast shard move {other} --to ...` first"
+    )
+    _start(options, "MergeShards", group=shard, other=other, dry_run=dry_run, wait=wait, next_step=next_step)
 
 
 @click.argument("shard", type=ID)
@@ -166,14 +151,9 @@ def move(
         raise click.UsageError("--from needs one node in --to, such as --from 3 --to 4")
     if from_node is not None and from_node == to_nodes[0]:
         raise click.UsageError("--from and --to are the same node")
-    nodes = () if from_node is not None else to_nodes
-    to_node = to_nodes[0] if from_node is not None else 0
-    run_plan(
-        options,
-        lambda placement: plans.move(placement, shard, nodes, from_node or 0, to_node, dry_run),
-        dry_run=dry_run, wait=wait,
-        next_step=f"`holdfast node list` shows the nodes, `holdfast shard show {shard}` the current replicas",
-    )  # fmt: skip
+    where = {"nodes": to_nodes} if from_node is None else {"from_node": from_node, "to_node": to_nodes[0]}
+    next_step = f"`holdfast node list` shows the nodes, `holdfast shard show {shard}` the current replicas"
+    _start(options, "MoveShard", group=shard, **where, dry_run=dry_run, wait=wait, next_step=next_step)
 
 
 @click.argument("shard", type=ID)
@@ -202,14 +182,14 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
 def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
     """What a transfer would do, by the current state of the replicas."""
     overview = ask_placement(options, fetch_overview)
-    found = next((entry for entry in overview.groups if entry.group == shard), None)
+    found = overview.group(shard)
     if found is None:
         ids = ", ".join(str(entry.group) for entry in overview.groups)
         raise CommandError(f"no shard {shard}; the shards are {ids}")
     own = overview.replicas_of(found)
     leader = next((entry.node for entry in own if entry.role == "leader"), None)
     followers = [entry for entry in own if entry.role == "follower"]
-    best = max(followers, key=lambda e: (e.applied_index, -e.node), default=None)
+    best = max(followers, key=lambda e: (e.status.applied_index, -e.node), default=None)
     chosen = to_node or (best.node if best else None)
     if chosen is None:
         raise CommandError(f"no follower of shard {shard} answers")

@@ -17,10 +17,11 @@ from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import bytes_field, bytes_text, print_json, print_table, range_text, size_text
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.messages import json_fields
 from holdfast_cli.placement.overview import Overview, fetch_overview, note_unanswered, shard_row_fields
 
 if TYPE_CHECKING:
-    from holdfast_cli.placement.client import PlacementClient, ReplicaFacts
+    from holdfast_cli.placement.client import NodeReplica, PlacementClient
 
 EXAMPLES = """
 # The ten shards with the most writes in the last second
@@ -44,12 +45,11 @@ def register(group: click.Group) -> None:
     verb(group, "top", EXAMPLES)(top)
 
 
-def revisions(replicas: Iterable[ReplicaFacts]) -> dict[int, int]:
+def revisions(replicas: Iterable[NodeReplica]) -> dict[int, int]:
     """For each group, the highest revision that any of its replicas has applied."""
     highest: dict[int, int] = {}
     for entry in replicas:
-        group = entry.shard.group
-        highest[group] = max(entry.revision, highest.get(group, 0))
+        highest[entry.group] = max(entry.status.revision, highest.get(entry.group, 0))
     return highest
 
 
@@ -85,12 +85,7 @@ async def _hot_keys(placement: PlacementClient) -> list[Any]:
 
 def _print_keys(options: Options, keys: list[Any]) -> None:
     rows = [
-        {
-            "reads_per_s": k.reads_per_s,
-            "writes_per_s": k.writes_per_s,
-            "shard": k.group,
-            "namespace": k.namespace,
-        }
+        {**json_fields(k, "reads_per_s writes_per_s"), "shard": k.group, "namespace": k.namespace}
         for k in keys
     ]
     pairs = zip(rows, (each.key for each in keys), strict=True)

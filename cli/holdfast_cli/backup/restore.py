@@ -122,9 +122,9 @@ class _Steps:
             node for node in await self._client.nodes() if not node.expected
         )
         for replica in replicas:
-            name = replica.shard.namespace
-            is_current = replica.role == "leader" and self._map.group(replica.shard.group)
-            if replica.keys and is_current and name in names and name not in self._staged:
+            name = replica.status.shard.namespace
+            is_current = replica.role == "leader" and self._map.group(replica.group)
+            if replica.status.keys and is_current and name in names and name not in self._staged:
                 raise _not_empty(name)
 
     async def run(self, folder: Folder, manifest: Manifest, names: Mapping[str, str]) -> None:

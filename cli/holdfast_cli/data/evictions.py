@@ -28,9 +28,9 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
         ) as placement:
             replicas, _ = await placement.replicas(await placement.nodes())
         return {
-            (replica.shard.group, replica.node): replica.evicted
+            (replica.group, replica.node): replica.status.evicted
             for replica in replicas
-            if replica.shard.namespace == client.namespace
+            if replica.status.shard.namespace == client.namespace
         }
     return None
 

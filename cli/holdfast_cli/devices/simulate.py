@@ -24,7 +24,6 @@ from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import print_json
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.placement import client as placement
-from holdfast_cli.placement import namespaces
 
 NAMESPACE = "fleet"
 SHARDS = 3
@@ -104,11 +103,14 @@ async def simulate(
     async with placement.PlacementClient(
         options.endpoints, options.timeout_s, **options.credentials
     ) as admin:
-        if namespace not in [each.name for each in await namespaces.namespaces(admin)]:
-            wanted = namespaces.NamespaceFacts(
-                namespace, eviction="noevict", replicas=0, hashed=True, shards=SHARDS
-            )
-            await namespaces.create(admin, wanted, cuts=(), dry_run=False)
+        if namespace not in [each.name for each in (await admin.ask("ListNamespaces")).namespaces]:
+            wanted = {
+                "name": namespace,
+                "eviction": "EVICTION_NOEVICT",
+                "unit_separator": b"/",
+                "hashed": True,
+            }
+            await admin.ask("CreateNamespace", namespace=wanted, shards=SHARDS)
             note(f"namespace {namespace} is created")
     async with open_client(options, namespace) as client:
         async for found in client.devices.list(plan.prefix):

@@ -8,16 +8,4 @@ from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(
-    __name__,
-    "access",
-    "client",
-    "comparison",
-    "connection",
-    "namespaces",
-    "nodes",
-    "planning",
-    "plans",
-    "progress_display",
-    "upgrade",
-)
+load_on_use(__name__, "access", "client", "comparison", "connection", "progress_display")

@@ -1,8 +1,4 @@
-"""The client of the placement service: the shard map, nodes and replicas.
-
-The modules beside it add requests about plans, nodes, namespaces and the planner. Only this folder of the
-command line knows protobuf messages: it returns the named tuples defined here.
-"""
+"""The client of the placement service. It returns the messages of placement.proto; messages.py reads them."""
 
 from __future__ import annotations
 
@@ -10,118 +6,81 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import click
 import grpc.aio
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast.v1 import placement_pb2
 
 from holdfast_cli.placement.connection import ENDPOINT_TIMEOUT_S, PlacementConnection
+from holdfast_cli.placement.messages import word
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard, ShardMap
 
 _LIST = placement_pb2.ListReplicasRequest
+# Methods whose names start with these words change nothing.
+QUERIES = ("Get", "List", "Explain")
+FINALIZE_S = 15.0
 
 
-class NodeFacts(NamedTuple):
-    """A node, as the node that answered sees it.
-
-    The fields from `incarnation` on come from the placement group. They are only known if `is_placed`.
-    """
-
-    id: int
-    address: str
-    http: str
-    zone: str
-    state: str  # up | down
-    pid: int
-    version: str
-    clock_offset_ms: int
-    incarnation: int = 0  # 0: not known
-    labels: tuple[tuple[str, str], ...] = ()
-    weight: int = 100
-    cordoned_until_ms: int = 0  # 0: not cordoned
-    draining: bool = False
-    expected: bool = False
-    replicas: int = 0
-    leaders: int = 0
-    bytes: int = 0
-    busy_percent: int = 0
-    heard_ms_ago: int = 0  # 0: never
-    uncounted_shards: int = 0  # missing in `bytes`
-    tls: str = ""  # off | allow | prefer | require; empty: not known
-    insecure: bool = False
-
-    @property
-    def is_placed(self) -> bool:
-        """Whether the placement group knows the node."""
-        return bool(self.incarnation) or self.expected
-
-
-class ReplicaFacts(NamedTuple):
-    """The state of one replica, as reported by the node that has it."""
+class NodeReplica(NamedTuple):
+    """A replica and the node that reported it. The message does not name the node."""
 
     node: int
-    shard: Shard
-    role: str  # follower | candidate | leader | stopped
-    term: int
-    commit_index: int
-    applied_index: int
-    last_index: int
-    durable_index: int
-    snapshot_index: int
-    has_quorum: bool
-    digest: str
-    revision: int
-    keys: int
-    bytes: int
-    stopped_because: str
-    evicted: int = 0
+    status: placement_pb2.ReplicaStatus
 
+    @property
+    def group(self) -> int:
+        """The id of its Raft group."""
+        return self.status.shard.group
 
-class MapFacts(NamedTuple):
-    """The shard map as the node that answered knows it.
-
-    placement: the placement group in the form of a shard. None: the server is too old to report it.
-    """
-
-    cluster_id: str
-    map: ShardMap
-    placement: Shard | None
+    @property
+    def role(self) -> str:
+        """Follower, candidate, leader or stopped."""
+        return word(self.status, "role")
 
 
 class PlacementClient(PlacementConnection):
-    """Requests that most commands need. Use as an async context manager."""
+    """Use as an async context manager."""
 
     insecure_nodes: tuple[int, ...] = ()
     warnings: tuple[str, ...] = ()
     """Both by the latest answer of `nodes`."""
 
-    async def map(self) -> MapFacts:
-        """The shard map, the cluster id and the placement group."""
-        answer = await self.query("GetMap", placement_pb2.GetMapRequest())
-        group = shard_of(answer.placement) if answer.placement.replicas else None
-        return MapFacts(answer.cluster_id, wire.shard_map(answer.map), group)
+    async def ask(self, method: str, **fields: Any) -> Any:
+        """Calls a method with the fields of its request. A field that is None is left out."""
+        try:
+            request = getattr(placement_pb2, f"{method}Request")(**fields)
+        except ValueError as problem:  # text that is not UTF-8, a number that is too large
+            raise click.UsageError(f"an argument cannot be sent: {problem}") from None
+        return await (self.query if method.startswith(QUERIES) else self.change)(method, request)
 
-    async def nodes(self) -> list[NodeFacts]:
+    async def map(self) -> tuple[str, ShardMap, Shard | None]:
+        """The cluster id, the shard map, and the placement group. An old server does not report the group."""
+        answer = await self.ask("GetMap")
+        group = shard_of(answer.placement) if answer.placement.replicas else None
+        return answer.cluster_id, wire.shard_map(answer.map), group
+
+    async def nodes(self) -> list[placement_pb2.Node]:
         """All nodes, ordered by id."""
-        answer = await self.query("ListNodes", placement_pb2.ListNodesRequest())
+        answer = await self.ask("ListNodes")
         self.insecure_nodes = tuple(node.id for node in answer.nodes if node.insecure)
         self.warnings = tuple(answer.warnings)
-        return sorted(map(node_facts, answer.nodes))
+        return sorted(answer.nodes, key=lambda node: node.id)
 
     async def replicas(
-        self, nodes: Iterable[NodeFacts], groups: Iterable[int] = ()
-    ) -> tuple[list[ReplicaFacts], dict[int, str]]:
+        self, nodes: Iterable[placement_pb2.Node], groups: Iterable[int] = ()
+    ) -> tuple[list[NodeReplica], dict[int, str]]:
         """The replicas on these nodes, and for each node that does not answer the reason.
 
         groups: only replicas of these groups. Empty: all.
         """
         request = placement_pb2.ListReplicasRequest(digests=_LIST.DIGESTS_OMITTED, groups=groups)
-        found: list[ReplicaFacts] = []
+        found: list[NodeReplica] = []
         unanswered: dict[int, str] = {}
 
-        async def ask(node: NodeFacts) -> None:
+        async def ask(node: placement_pb2.Node) -> None:
             if not node.address:
                 unanswered[node.id] = "has no known address"
                 return
@@ -135,7 +94,7 @@ class PlacementClient(PlacementConnection):
         await asyncio.gather(*map(ask, nodes))
         return sorted(found, key=lambda replica: replica.node), dict(sorted(unanswered.items()))
 
-    async def hot_keys(self, node: NodeFacts) -> list[Any] | None:
+    async def hot_keys(self, node: placement_pb2.Node) -> list[placement_pb2.HotKey] | None:
         """The HotKey messages of a node; None if it does not answer."""
         try:
             request = placement_pb2.ListHotKeysRequest()
@@ -145,7 +104,7 @@ class PlacementClient(PlacementConnection):
         except grpc.aio.AioRpcError:
             return None
 
-    async def digests(self, node: NodeFacts, at: Mapping[int, int]) -> list[ReplicaFacts]:
+    async def digests(self, node: placement_pb2.Node, at: Mapping[int, int]) -> list[NodeReplica]:
         """The replicas of these groups on a node, with digests. Empty if the node stops answering.
 
         at: for each group the log index of its digest. The node uses another one if it cannot use this one.
@@ -183,57 +142,11 @@ class PlacementClient(PlacementConnection):
         answer = await self.change("TransferLeader", request, self.timeout_s + 1)
         return int(answer.leader)
 
-
-def node_facts(message: Any) -> NodeFacts:
-    """Converts a node."""
-    is_placed = bool(message.incarnation) or message.expected
-    return NodeFacts(
-        id=message.id,
-        address=message.address,
-        http=message.http,
-        zone=message.zone,
-        state="up" if message.state == placement_pb2.Node.STATE_UP else "down",
-        pid=message.pid,
-        version=message.version,
-        clock_offset_ms=message.clock_offset_ms,
-        incarnation=message.incarnation,
-        labels=tuple(sorted(message.labels.items())),
-        weight=message.weight if is_placed else 100,
-        cordoned_until_ms=message.cordoned_until_ms,
-        draining=message.draining,
-        expected=message.expected,
-        replicas=message.replicas,
-        leaders=message.leaders,
-        bytes=message.bytes,
-        busy_percent=message.busy_percent,
-        heard_ms_ago=message.heard_ms_ago,
-        uncounted_shards=message.uncounted_shards,
-        tls=message.tls,
-        insecure=message.insecure,
-    )
+    async def finalize_upgrade(self) -> Any:
+        """Activates the next feature level."""
+        request = placement_pb2.FinalizeUpgradeRequest()
+        return await self.change("FinalizeUpgrade", request, max(self.timeout_s, FINALIZE_S))
 
 
-def _replicas_in(answer: placement_pb2.ListReplicasResponse, node: int) -> list[ReplicaFacts]:
-    return [_replica_facts(answer.node or node, replica) for replica in (*answer.replicas, *answer.placement)]
-
-
-def _replica_facts(node: int, message: Any) -> ReplicaFacts:
-    role = placement_pb2.ReplicaStatus.Role.Name(message.role).removeprefix("ROLE_").lower()
-    return ReplicaFacts(
-        node=node,
-        shard=shard_of(message.shard),
-        role=role,
-        term=message.term,
-        commit_index=message.commit_index,
-        applied_index=message.applied_index,
-        last_index=message.last_index,
-        durable_index=message.durable_index,
-        snapshot_index=message.snapshot_index,
-        has_quorum=message.has_quorum,
-        digest=message.digest,
-        revision=message.revision,
-        keys=message.keys,
-        bytes=message.bytes,
-        stopped_because=message.stopped_because,
-        evicted=message.evicted,
-    )
+def _replicas_in(answer: placement_pb2.ListReplicasResponse, node: int) -> list[NodeReplica]:
+    return [NodeReplica(answer.node or node, status) for status in (*answer.replicas, *answer.placement)]

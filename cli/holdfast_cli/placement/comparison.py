@@ -17,7 +17,7 @@ from typing import NamedTuple, Self
 from holdfast.shardmap import Shard
 
 from holdfast_cli.output import count_text
-from holdfast_cli.placement.client import PlacementClient, ReplicaFacts
+from holdfast_cli.placement.client import NodeReplica, PlacementClient
 from holdfast_cli.placement.overview import Overview, best_replica, fetch_overview
 from holdfast_cli.placement.progress_display import ProgressDisplay
 
@@ -43,12 +43,12 @@ class Comparison(NamedTuple):
     digests: dict[int, str]  # node -> digest, all at applied_index
 
 
-def compare_replicas(shard: Shard, seen: Iterable[ReplicaFacts]) -> Comparison:
+def compare_replicas(shard: Shard, seen: Iterable[NodeReplica]) -> Comparison:
     """Compares the digests seen so far. Only digests at the same index are comparable."""
     at: dict[int, dict[int, str]] = {}
     for entry in seen:
-        if entry.shard.group == shard.group and entry.digest:
-            at.setdefault(entry.applied_index, {})[entry.node] = entry.digest
+        if entry.group == shard.group and entry.status.digest:
+            at.setdefault(entry.status.applied_index, {})[entry.node] = entry.status.digest
     wanted = {replica.node for replica in shard.replicas}
     for index in sorted(at, reverse=True):
         if len(set(at[index].values())) > 1:
@@ -65,7 +65,7 @@ async def compare_all(placement: PlacementClient, wait_s: float) -> tuple[Overvi
 
     The time that nodes need for their digests does not count, because it depends on their data.
     """
-    seen: dict[int, list[ReplicaFacts]] = {}  # by group, those with a digest
+    seen: dict[int, list[NodeReplica]] = {}  # by group, those with a digest
     until = time.monotonic() + wait_s
     with _Display() as display:
         for attempt in itertools.count(1):
@@ -87,19 +87,21 @@ async def compare_all(placement: PlacementClient, wait_s: float) -> tuple[Overvi
     raise AssertionError
 
 
-def _compare(shard: Shard, seen: dict[int, list[ReplicaFacts]]) -> Comparison:
+def _compare(shard: Shard, seen: dict[int, list[NodeReplica]]) -> Comparison:
     return compare_replicas(shard, seen.get(shard.group, ()))
 
 
-def _add(seen: dict[int, list[ReplicaFacts]], replicas: Iterable[ReplicaFacts]) -> None:
+def _add(seen: dict[int, list[NodeReplica]], replicas: Iterable[NodeReplica]) -> None:
     for replica in replicas:
-        if replica.digest:
-            seen.setdefault(replica.shard.group, []).append(replica)
+        if replica.status.digest:
+            seen.setdefault(replica.group, []).append(replica)
 
 
 def _is_complete(shard: Shard, overview: Overview) -> bool:
     """Whether all replicas of the group exist and answer."""
-    answering = {replica.node for replica in overview.replicas_of(shard) if not replica.stopped_because}
+    answering = {
+        replica.node for replica in overview.replicas_of(shard) if not replica.status.stopped_because
+    }
     return answering >= {replica.node for replica in shard.replicas}
 
 
@@ -108,7 +110,7 @@ def _batches(shards: list[Shard], overview: Overview) -> Iterator[list[Shard]]:
     keys = 0
     for shard in shards:
         best = best_replica(shard, overview.replicas)
-        size = best.keys if best else 0
+        size = best.status.keys if best else 0
         if batch and (keys + size > BATCH_KEYS or len(batch) == BATCH_GROUPS):
             yield batch
             batch, keys = [], 0
@@ -118,7 +120,7 @@ def _batches(shards: list[Shard], overview: Overview) -> Iterator[list[Shard]]:
         yield batch
 
 
-async def _digests(placement: PlacementClient, overview: Overview, batch: list[Shard]) -> list[ReplicaFacts]:
+async def _digests(placement: PlacementClient, overview: Overview, batch: list[Shard]) -> list[NodeReplica]:
     """The replicas of these groups with digests, if possible all at the same index."""
     groups = [shard.group for shard in batch]
     hosts = {replica.node for shard in batch for replica in shard.replicas} - set(overview.unanswered)
@@ -133,11 +135,11 @@ async def _digests(placement: PlacementClient, overview: Overview, batch: list[S
     return [replica for answer in answers for replica in answer]
 
 
-def _last_indexes(replicas: list[ReplicaFacts]) -> dict[int, int]:
+def _last_indexes(replicas: list[NodeReplica]) -> dict[int, int]:
     """For each group, the last index in the log of any replica."""
     last: dict[int, int] = {}
     for replica in replicas:
-        last[replica.shard.group] = max(replica.last_index, last.get(replica.shard.group, 0))
+        last[replica.group] = max(replica.status.last_index, last.get(replica.group, 0))
     return last
 
 

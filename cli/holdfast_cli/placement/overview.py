@@ -7,25 +7,26 @@ A node that does not answer leaves a gap: what only it knows is None, and the no
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from holdfast_cli.commands import note
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import shard_fields
+from holdfast_cli.placement.messages import is_placed, json_fields, node_state, scheduling_state
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
+    from holdfast.v1.placement_pb2 import Node
 
-    from holdfast_cli.placement.client import NodeFacts, PlacementClient, ReplicaFacts
+    from holdfast_cli.placement.client import NodeReplica, PlacementClient
 
 # A split, merge or move may end between the answers that make an overview. Then they are read again.
 MAP_READS_MAX = 3
 
 REPLICA_FIELDS = (
-    "role", "term", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index",
-    "has_quorum", "revision", "keys", "bytes", "digest", "stopped_because",
-)  # fmt: skip
+    "role term commit_index applied_index last_index durable_index snapshot_index has_quorum revision keys"
+    " bytes digest? stopped_because?"
+)
 
 
 class Overview(NamedTuple):
@@ -42,8 +43,8 @@ class Overview(NamedTuple):
     cluster_id: str
     epoch: int
     shards: list[Shard]
-    nodes: list[NodeFacts]
-    replicas: list[ReplicaFacts]
+    nodes: list[Node]
+    replicas: list[NodeReplica]
     placement: Shard | None
     unanswered: dict[int, str]
 
@@ -52,9 +53,13 @@ class Overview(NamedTuple):
         """All Raft groups: the shards and the placement group."""
         return [*self.shards, *([self.placement] if self.placement else [])]
 
-    def replicas_of(self, shard: Shard) -> list[ReplicaFacts]:
+    def group(self, number: int) -> Shard | None:
+        """The shard or the placement group with this id."""
+        return next((entry for entry in self.groups if entry.group == number), None)
+
+    def replicas_of(self, shard: Shard) -> list[NodeReplica]:
         """The replicas of one group."""
-        return [entry for entry in self.replicas if entry.shard.group == shard.group]
+        return [entry for entry in self.replicas if entry.group == shard.group]
 
     def unanswered_of(self, shard: Shard) -> list[int]:
         """The nodes with a replica of the group that did not answer."""
@@ -65,7 +70,7 @@ class Overview(NamedTuple):
 
         The map was read just before a split, merge or move ended.
         """
-        held = {replica.shard.group for replica in self.replicas}
+        held = {replica.group for replica in self.replicas}
         return any(shard.group not in held and not self.unanswered_of(shard) for shard in self.groups)
 
 
@@ -90,17 +95,17 @@ def note_unanswered(overview: Overview) -> None:
         note(f"node {node} ({addresses[node]}) {why}")
 
 
-def best_replica(shard: Shard, replicas: list[ReplicaFacts]) -> ReplicaFacts | None:
+def best_replica(shard: Shard, replicas: list[NodeReplica]) -> NodeReplica | None:
     """The replica that represents the shard: the newest leader, or else the most caught-up replica."""
-    own = [entry for entry in replicas if entry.shard.group == shard.group]
-    return max(own, key=lambda e: (e.role == "leader", e.term, e.applied_index), default=None)
+    own = [entry for entry in replicas if entry.group == shard.group]
+    return max(own, key=lambda e: (e.role == "leader", e.status.term, e.status.applied_index), default=None)
 
 
-def with_leader(shard: Shard, best: ReplicaFacts | None) -> Shard:
+def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:
     """The shard with the leader that its replicas report. The map may name an older one."""
     if best is None:
         return shard
-    return shard._replace(leader=best.node if best.role == "leader" else best.shard.leader)
+    return shard._replace(leader=best.node if best.role == "leader" else best.status.shard.leader)
 
 
 def shard_row_fields(overview: Overview, shard: Shard) -> dict[str, Any]:
@@ -111,8 +116,8 @@ def shard_row_fields(overview: Overview, shard: Shard) -> dict[str, Any]:
         shard = shard._replace(leader=0)  # the map may name one that is gone
     return {
         **shard_fields(with_leader(shard, best)),
-        "keys": best.keys if best else None,
-        "bytes": best.bytes if best else None,
+        "keys": best.status.keys if best else None,
+        "bytes": best.status.bytes if best else None,
         "unanswered": unanswered,
     }
 
@@ -126,7 +131,7 @@ def placement_fields(overview: Overview) -> dict[str, Any] | None:
     return {**shard_fields(group), "replica_status": [replica_fields(entry) for entry in own]}
 
 
-def placement_text(group: Shard, replicas: list[ReplicaFacts]) -> str:
+def placement_text(group: Shard, replicas: list[NodeReplica]) -> str:
     """One sentence about the placement group: its nodes and its leader."""
     nodes = ",".join(str(replica.node) for replica in group.replicas)
     leader = with_leader(group, best_replica(group, replicas)).leader
@@ -137,53 +142,30 @@ def placement_text(group: Shard, replicas: list[ReplicaFacts]) -> str:
 
 def unknown_replica_fields(node: int) -> dict[str, Any]:
     """The JSON fields of a replica whose node did not answer."""
-    return {"node": node, **dict.fromkeys(REPLICA_FIELDS)}
+    return {"node": node, **dict.fromkeys(REPLICA_FIELDS.replace("?", "").split())}
 
 
-def replica_fields(replica: ReplicaFacts) -> dict[str, Any]:
+def replica_fields(replica: NodeReplica) -> dict[str, Any]:
     """The JSON fields of a replica."""
-    fields = {"node": replica.node, **{name: getattr(replica, name) for name in REPLICA_FIELDS}}
-    return fields | {name: fields[name] or None for name in ("digest", "stopped_because")}
+    return {"node": replica.node, **json_fields(replica.status, REPLICA_FIELDS)}
 
 
-def node_fields(node: NodeFacts) -> dict[str, Any]:
+def node_fields(node: Node) -> dict[str, Any]:
     """The JSON fields of a node. Null: the node that answered does not know it."""
-    known = node.is_placed
+    known = is_placed(node)
     reports = known and node.heard_ms_ago > 0
     return {
-        "id": node.id,
-        "address": node.address,
-        "http": node.http,
-        "zone": node.zone,
-        "state": node.state,
-        "pid": node.pid or None,
-        "version": node.version,
-        "tls": node.tls or None,
-        "insecure": node.insecure,
+        **json_fields(node, "id address http zone"),
+        "state": node_state(node),
+        **json_fields(node, "pid? version tls? insecure"),
         "standing": scheduling_state(node),
         "incarnation": f"{node.incarnation:016x}" if node.incarnation else None,
-        "labels": dict(node.labels),
+        **json_fields(node, "labels"),
         "weight": node.weight if known else None,
-        "cordoned_until_ms": node.cordoned_until_ms or None,
-        "draining": node.draining,
-        "expected": node.expected,
+        **json_fields(node, "cordoned_until_ms? draining expected"),
         "replicas": node.replicas if known else None,
         "leaders": node.leaders if reports else None,
         "bytes": node.bytes if known and not node.uncounted_shards else None,
         "busy_percent": node.busy_percent if reports else None,
         "heard_ms_ago": node.heard_ms_ago if reports else None,
     }
-
-
-def scheduling_state(node: NodeFacts, now_ms: float | None = None) -> str:
-    """Whether the planner places replicas on the node: serving (yes), cordoned, draining or expected (no)."""
-    if node.expected:
-        return "expected"
-    if node.draining:
-        return "draining"
-    return "cordoned" if is_cordoned(node, now_ms) else "serving"
-
-
-def is_cordoned(node: NodeFacts, now_ms: float | None = None) -> bool:
-    """Whether the node has a cordon that has not expired."""
-    return node.cordoned_until_ms > (time.time() * 1000 if now_ms is None else now_ms)

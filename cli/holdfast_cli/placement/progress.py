@@ -21,14 +21,14 @@ from holdfast_cli.commands import (
     CommandError,
     InterruptedCommandError,
     Options,
-    note,
 )
 from holdfast_cli.lazy import asyncio
-from holdfast_cli.placement import connection, plans, progress_display
+from holdfast_cli.placement import connection, progress_display
 from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.messages import has_ended, progress_text, word
 
 if TYPE_CHECKING:
-    from holdfast_cli.placement.plans import PlanFacts
+    from holdfast.v1.placement_pb2 import Plan
 
 POLL_INTERVAL_S = 0.2
 # Longer than any election, so that a wait survives a change of the placement leader.
@@ -98,20 +98,21 @@ def _is_temporary(problem: HoldfastError | CommandError) -> bool:
     return not isinstance(problem, connection.UnsupportedVerbError)
 
 
-def plan_step(plan: PlanFacts) -> Step:
+def plan_step(plan: Plan) -> Step:
     """The progress of a plan."""
-    text = plan.phase + (f": {plan.progress}" if plan.progress else "")
-    return Step(_PHASE_NUMBERS.get(plan.phase, 0), 3, text, plan.has_ended)
+    return Step(_PHASE_NUMBERS.get(word(plan, "phase"), 0), 3, progress_text(plan), has_ended(plan))
 
 
-def follow_plan(options: Options, number: int) -> PlanFacts:
+def follow_plan(options: Options, number: int) -> Plan:
     """Waits until the plan has ended. Raises CommandError when its end is not known."""
     follow = f"`holdfast op show {number} --wait` follows it"
     try:
-        return ask_placement(
+        answer = ask_placement(
             options,
             lambda placement: wait_until_done(
-                lambda: plans.plan(placement, number), plan_step, f"plan {number}"
+                lambda: placement.ask("GetPlan", id=number),
+                lambda found: plan_step(found.plan),
+                f"plan {number}",
             ),
             continues=f"plan {number} continues in the cluster; {follow}, `holdfast op cancel {number}`"
             " cancels it",
@@ -121,23 +122,20 @@ def follow_plan(options: Options, number: int) -> PlanFacts:
     except CommandError as problem:
         text = f"{problem.message}. Plan {number} continues without this command; {follow}"
         raise CommandError(text, EXIT_UNKNOWN) from None
+    plan: Plan = answer.plan
+    return plan
 
 
-def require_phase(plan: PlanFacts, wanted: str) -> None:
+def require_phase(plan: Plan, wanted: str) -> None:
     """Raises CommandError when the plan has ended in another phase than `wanted` (done | cancelled)."""
-    if not plan.has_ended or plan.phase == wanted:
+    phase = word(plan, "phase")
+    if not has_ended(plan) or phase == wanted:
         return
-    if plan.phase == "cancelled":
+    if phase == "cancelled":
         reason = plan.progress or "no reason given"
         text = (
             f"plan {plan.id} was cancelled: {reason}; the shards are unchanged. Fix the cause and try again"
         )
     else:
-        text = f"plan {plan.id} is {plan.phase}: it was too late to cancel it"
+        text = f"plan {plan.id} is {phase}: it was too late to cancel it"
     raise CommandError(text, EXIT_REFUSED)
-
-
-def print_follow_hint(plan: PlanFacts) -> None:
-    """Names the command that follows a plan that is still running."""
-    if not plan.has_ended:
-        note(f"plan {plan.id} is running; follow it with: holdfast op show {plan.id} --wait")

@@ -183,7 +183,7 @@ class Supervisor:
             return not self._not_ready
         try:
             async with PlacementClient(self._shape.address(1), PROBE_TIMEOUT_S) as placement:
-                shards = (await placement.map()).map
+                _, shards, _ = await placement.map()
         except (CommandError, HoldfastError, grpc.aio.AioRpcError):
             return False
         return all(shard.leader for shard in shards.shards)

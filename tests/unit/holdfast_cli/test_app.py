@@ -27,12 +27,12 @@ print(*(set(sys.modules) - before))
 
 
 def test_no_help_page_loads_what_only_a_running_command_needs():
-    """If this fails: cli/lazy.py shows how a module of commands imports gRPC, rich, asyncio or the SDK."""
+    """If this fails: lazy.py shows how a module of commands imports gRPC, rich, asyncio or the SDK."""
     command = [sys.executable, "-c", EVERY_HELP_PAGE]
     modules = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
 
     packages = {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
-    assert packages == {"click", "holdfast"}
+    assert packages == {"click", "holdfast", "holdfast_cli"}
     assert "asyncio.events" not in modules  # `asyncio` itself is there, and not loaded yet
 
 

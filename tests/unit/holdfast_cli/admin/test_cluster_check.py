@@ -6,10 +6,11 @@ import json
 import time
 
 import pytest
+from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.placement.client import ReplicaFacts
+from holdfast_cli.placement.client import NodeReplica
 from holdfast_cli.placement.comparison import compare_replicas
 
 from tests.unit.holdfast_cli.console import Console, ScriptedPlacement, serving, shard
@@ -18,10 +19,10 @@ from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan
 SHARD = Shard("default", KeyRange(b"", b""), 2, 1, tuple(Replica(n, f"h:{n}") for n in (1, 2, 3)), 1)
 
 
-def replica(number, role="follower", applied=10, digest="aa", *, quorum=True, stopped=""):
-    return ReplicaFacts(
-        number, SHARD, role, 3, 10, applied, 10, 10, 0, quorum, digest, 5, 4, 400, stopped
-    )  # fmt: skip
+def replica(number, applied=10, digest="aa"):
+    return NodeReplica(
+        number, pb.ReplicaStatus(shard=shard_message(SHARD), applied_index=applied, digest=digest)
+    )
 
 
 def test_digests_are_only_compared_at_the_same_index():

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 from holdfast.v1 import placement_pb2 as pb
+from holdfast_cli.admin.plan import _chosen
 from holdfast_cli.parameters import POLICIES
-from holdfast_cli.placement.planning import _name, _policy
+from holdfast_cli.placement.messages import json_fields
 
 from tests.unit.holdfast_cli.console import Console, serving, shard
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan
@@ -31,8 +32,10 @@ def ask(scripted, *words):
 
 def test_every_policy_of_the_proto_can_be_typed():
     """A policy that is added to the proto can be paused."""
-    assert sorted(map(_policy, POLICIES)) == [number for number in P.Policy.values() if number]
-    assert tuple(map(_name, map(_policy, POLICIES))) == POLICIES
+    every = P(paused=_chosen((), every=True))
+
+    assert sorted(every.paused) == [number for number in P.Policy.values() if number]
+    assert tuple(json_fields(every)["paused"]) == POLICIES
 
 
 @pytest.mark.parametrize(

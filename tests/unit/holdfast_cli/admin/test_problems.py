@@ -2,24 +2,46 @@
 
 from __future__ import annotations
 
+from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
+from holdfast.v1 import placement_pb2 as pb
 from holdfast_cli.admin.problems import find_problems, plan_problems, skew_problems, spread_problems
-from holdfast_cli.placement.client import NodeFacts, ReplicaFacts
+from holdfast_cli.placement.client import NodeReplica
 from holdfast_cli.placement.overview import Overview
-from holdfast_cli.placement.plans import PlanFacts
 
 SHARD = Shard("default", KeyRange(b"", b""), 2, 1, tuple(Replica(n, f"h:{n}") for n in (1, 2, 3)), 1)
 
 
-def node(number, state="up", offset=0):
-    return NodeFacts(number, f"h:{number}", f"h:1{number}", "", state, 100 + number, "0.1.0", offset)
+def node(number, state="up", offset=0, **more):
+    fields = {"address": f"h:{number}", "incarnation": 1, "weight": 100, **more}
+    return pb.Node(id=number, state=f"STATE_{state.upper()}", clock_offset_ms=offset, **fields)
 
 
-def replica(number, role="follower", applied=10, digest="aa", *, quorum=True, stopped=""):
-    return ReplicaFacts(
-        number, SHARD, role, 3, 10, applied, 10, 10, 0, quorum, digest, 5, 4, 400, stopped
-    )  # fmt: skip
+def replica(
+    number,
+    role="follower",
+    applied=10,
+    digest="aa",
+    *,
+    quorum=True,
+    stopped="",
+    of=SHARD,
+    size=400,
+    commit=10,
+):
+    status = pb.ReplicaStatus(
+        shard=shard_message(of),
+        role=f"ROLE_{role.upper()}",
+        term=3,
+        commit_index=commit,
+        applied_index=applied,
+        has_quorum=quorum,
+        digest=digest,
+        bytes=size,
+        stopped_because=stopped,
+    )
+    return NodeReplica(number, status)
 
 
 def problems_of(nodes, replicas, group=None, of_group=(), unanswered=None):
@@ -44,7 +66,7 @@ def test_each_problem_is_one_sentence():
     )
     headless = list(problems_of(NODES, [replica(2), replica(3)]))
     alone = list(problems_of(NODES, [replica(1, "leader", quorum=False), replica(2, stopped="damage")]))
-    behind = list(problems_of(NODES, [replica(1, "leader"), replica(2, applied=-20_000)]))
+    behind = list(problems_of(NODES, [replica(1, "leader", applied=20_020, commit=20_020), replica(2)]))
 
     assert [text.split()[0:4] for text in down] == [
         ["node", "2", "(h:2)", "is"],
@@ -59,8 +81,8 @@ def test_each_problem_is_one_sentence():
 def test_the_placement_group_is_checked_like_a_shard():
     """Its replicas only count for itself, and a stopped one is reported."""
     group = SHARD._replace(namespace="", group=9)
-    own = [entry._replace(shard=group) for entry in HEALTHY]
-    stopped = [*own[:2], own[2]._replace(role="stopped", stopped_because="damage")]
+    own = [replica(entry.node, entry.role, of=group) for entry in HEALTHY]
+    stopped = [*own[:2], replica(3, "stopped", stopped="damage", of=group)]
 
     assert list(problems_of(NODES, HEALTHY, group, own)) == []
     assert list(problems_of(NODES, HEALTHY, group, stopped)) == [
@@ -73,13 +95,13 @@ def test_the_placement_group_is_checked_like_a_shard():
 
 def test_an_expected_node_is_not_down():
     """It is registered and has not joined yet."""
-    expected = node(4, "down")._replace(expected=True)
+    expected = node(4, "down", expected=True)
 
     assert list(problems_of([*NODES, expected], HEALTHY)) == []
 
 
 def in_zones(*zones):
-    return [node(number)._replace(zone=zone) for number, zone in enumerate(zones, 1)]
+    return [node(number, zone=zone) for number, zone in enumerate(zones, 1)]
 
 
 def test_replicas_should_use_as_many_zones_as_possible():
@@ -98,14 +120,14 @@ def test_a_zone_without_a_usable_node_is_not_possible():
     """Its only node is draining, down, expected or has weight 0."""
     for hindered in ({"draining": True}, {"state": "down"}, {"weight": 0}, {"expected": True}):
         nodes = in_zones("a", "a", "b", "c")
-        nodes[3] = nodes[3]._replace(**hindered)
+        nodes[3] = node(4, zone="c", **hindered)
 
         assert list(spread_problems(SHARD, nodes)) == []
 
 
 def test_replicas_should_use_different_hosts():
     """Two nodes on one host count once."""
-    nodes = [node(n)._replace(address=f"{host}:740{n}") for n, host in enumerate("aabc", 1)]
+    nodes = [node(n, address=f"{host}:740{n}") for n, host in enumerate("aabc", 1)]
 
     assert list(spread_problems(SHARD, nodes)) == [
         "the replicas of shard 2 (nodes 1,2,3) use 2 of 3 possible hosts"
@@ -114,19 +136,21 @@ def test_replicas_should_use_different_hosts():
 
 def test_a_plan_is_overdue_after_ten_minutes_unless_it_has_ended():
     """The sentence includes the plan's progress."""
-    old = PlanFacts(7, "move", "prepare", (SHARD,), (), "", "waits for node 4", 1, 0)
+    old, young, done = (
+        pb.Plan(id=7, kind="KIND_MOVE", phase=phase, progress="waits for node 4", created_ms=created_ms)
+        for phase, created_ms in (("PHASE_PREPARE", 1), ("PHASE_PREPARE", 500_000), ("PHASE_DONE", 1))
+    )
 
-    assert list(
-        plan_problems([old, old._replace(created_ms=500_000), old._replace(phase="done")], 720_001)
-    ) == ["plan 7 (move) has been running for 12 min: prepare: waits for node 4"]
+    assert list(plan_problems([old, young, done], 720_001)) == [
+        "plan 7 (move) has been running for 12 min: prepare: waits for node 4"
+    ]
 
 
 def led_by(*leaders, size=100):
     """One shard for each leader, all of them on nodes 1 to 3."""
     shards = [SHARD._replace(group=group) for group in range(len(leaders))]
     replicas = [
-        replica(leader, "leader")._replace(shard=shard, bytes=size)
-        for shard, leader in zip(shards, leaders, strict=True)
+        replica(leader, "leader", of=shard, size=size) for shard, leader in zip(shards, leaders, strict=True)
     ]
     return shards, replicas
 
@@ -150,10 +174,18 @@ def test_an_unbalanced_number_of_leaders_is_a_problem():
 
 def test_a_share_is_proportional_to_the_weight():
     """A node of half the weight leads half as many shards."""
-    nodes = [node(1), node(2), node(3)._replace(weight=50)]
+    nodes = [node(1), node(2), node(3, weight=50)]
     shards, replicas = led_by(*[1, 2] * 12, *[3] * 6)
 
     assert [text for text in skew_problems(shards, nodes, replicas, 10) if "leads" in text] == []
+
+
+def test_a_node_that_the_placement_group_does_not_know_has_the_default_weight():
+    """Its message has weight 0, which would exclude it from the check."""
+    nodes = [node(number, incarnation=0, weight=0) for number in (1, 2, 3)]
+    shards, replicas = led_by(*[1] * 20, *[2, 3] * 5)
+
+    assert "node 1 leads 20 shards; its share is 10" in skew_problems(shards, nodes, replicas, 10)
 
 
 def test_an_unbalanced_amount_of_data_is_a_problem():
