@@ -1,6 +1,6 @@
 """Measures how long writes wait while a shard splits, merges and moves under load.
 
-    python bench/reshape.py [--keys 1000000] [--rounds 20] [--rate 5000] [--results FILE]
+    python -m bench.reshape [--keys 1000000] [--rounds 20] [--rate 5000] [--results FILE]
 
 There are four real nodes, and one shard with this many keys of 256 bytes on three of them. One SDK client
 sends `rate` operations per second in an open loop, nine reads for each write. Each round splits the shard in

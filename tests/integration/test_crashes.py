@@ -1,6 +1,6 @@
 """Acknowledged writes survive a crash of the leader, a crash of all nodes, and a power loss.
 
-HOLDFAST_TEST_CRASHES=N repeats each test N times. `failover.py` does the same and prints figures.
+HOLDFAST_TEST_CRASHES=N repeats each test N times. `bench/failover.py` does the same and prints figures.
 """
 
 from __future__ import annotations

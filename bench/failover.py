@@ -1,4 +1,4 @@
-"""Repeats the crash runs and prints their figures: `python -m tests.integration.failover [N]`.
+"""Repeats the crash runs and prints their figures: `python -m bench.failover [N]`.
 
     leader   kill -9 of the leader under load: time until writes succeed again
     all      kill -9 of all nodes under load, restart
@@ -67,7 +67,7 @@ def summary(kind: str, runs: list[Run]) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.integration.failover")
+    parser = argparse.ArgumentParser(prog="python -m bench.failover")
     parser.add_argument("times", nargs="?", type=int, default=10)
     parser.add_argument("--only", choices=KINDS, action="append", help="may be given again; default: all")
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""Kills nodes during splits, merges and moves: `python -m tests.integration.reshape_runs [ROUNDS]`.
+"""Kills nodes during splits, merges and moves: `python -m bench.reshape_crashes [ROUNDS]`.
 
 Each round runs a split, a merge and a move under 500 writes a second, and ends one node with kill -9 at a
 random moment of each: the leader of the placement group, the leader of the shard, a follower, the node that

@@ -1,4 +1,4 @@
-"""Backs up under load, loses all nodes, restores on five: `python -m tests.integration.disaster [KEYS]`.
+"""Backs up under load, loses all nodes, restores on five: `python -m bench.disaster [KEYS]`.
 
 One client and its watches live through all of it. The restored keys are compared with the backup's files,
 and with what the client knows of its own writes. A broken promise is a failed assertion.

@@ -1,4 +1,4 @@
-"""`python -m tests.integration.growth_runs`: three nodes become six and three again, under 500 writes/s.
+"""`python -m bench.growth`: three nodes become six and three again, under 500 writes/s.
 
 The planner does everything: it moves shards to nodes that join, and away from nodes that are drained. Prints
 the duration of each step, the replicas of each node, the longest time without an acknowledgement, and every
