@@ -3,6 +3,7 @@
     python -m bench                         all rows, about a quarter of an hour; writes .cache/bench
     python -m bench --rows put-256,lget-1   some rows; only prints
     python -m bench --smoke                 all rows for a moment each: tests the program, not the speed
+    python -m bench --before COMMIT         compares with an earlier commit instead of the peers
 
 Three nodes run as processes with fsync on and the default configuration, except that policies which split
 shards are paused. This program also starts and stops etcd (and Redis, for orientation); two systems never run
@@ -24,9 +25,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from holdfast_chaos.cluster import releases
+
 from bench import (
     blocking_row,
-    echo_row,
+    earlier,
     evidence,
     idle_row,
     machine,
@@ -47,7 +50,6 @@ SINGLE: dict[str, Measuring] = {
     **{row: partial(rate_rows.against_etcd, row=row) for row in rate_rows.PAIRINGS},
     "sget-256": rate_rows.sessions,
     blocking_row.ROW: blocking_row.beside_async,
-    echo_row.ROW: echo_row.floor,
     mixed_row.ROW: mixed_row.mixed,
     idle_row.ROW: idle_row.idle,
     redis_row.ROW: redis_row.beside,
@@ -92,6 +94,7 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rows", default="", help=f"only these, comma-separated, of: {', '.join(ALL)}")
+    parser.add_argument("--before", metavar="COMMIT", help="compare with the nodes and SDK of this commit")
     parser.add_argument("--rounds", type=int, default=Bench.rounds, help="rounds of each side")
     parser.add_argument("--seconds", type=float, default=Bench.seconds, help="duration of a measurement")
     parser.add_argument("--warmup", type=float, default=Bench.warmup, help="seconds before each measurement")
@@ -103,9 +106,15 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--evidence", action="store_true", help="write .cache/bench/bench.* in any case")
     parser.add_argument("--folder", type=Path, default=ROOT / ".cache", help="holds the data of both sides")
     options = parser.parse_args(arguments)
-    unknown = {row for row in options.rows.split(",") if row} - set(ALL)
+    available = earlier.ROWS if options.before else ALL
+    options.rows = [row for row in options.rows.split(",") if row] or list(available)
+    unknown = set(options.rows) - set(available)
     if unknown:
-        parser.error(f"unknown row: {', '.join(sorted(unknown))}; available are {', '.join(ALL)}")
+        parser.error(f"unknown row: {', '.join(sorted(unknown))}; available are {', '.join(available)}")
+    if options.before and not releases.exists(options.before):
+        parser.error(f"this checkout has no commit {options.before}: see `git log`, or fetch it")
+    if options.before and options.evidence:
+        parser.error("--before only prints its table, so it excludes --evidence")
     if options.smoke and options.evidence:
         parser.error("--smoke gives no valid figures, so it excludes --evidence")
     return options
@@ -139,7 +148,6 @@ def is_complete(options: argparse.Namespace, results: Sequence[RowResult]) -> bo
 def main() -> None:
     options = options_of(sys.argv[1:])
     exit_on_sigterm()
-    rows = [row for row in options.rows.split(",") if row] or list(ALL)
     options.folder.mkdir(parents=True, exist_ok=True)
     facts: dict[str, Any] = {
         "commit": machine.commit(),
@@ -152,13 +160,22 @@ def main() -> None:
     place = Path(tempfile.mkdtemp(prefix="bench-", dir=options.folder))
     try:
         bench = bench_of(options, place)
-        results = measured(bench, rows)
+        if options.before:
+            stolen = StealMeter()
+            table = earlier.table(earlier.measured(bench, options.before, options.rows))
+            print(f"this checkout / {options.before}, median (minimum..maximum) of the pairs; {stolen}")
+            print("\n".join(table))
+            return
+        results = measured(bench, options.rows)
     finally:
         shutil.rmtree(place, ignore_errors=True)
     facts["how"] = {
-        "rounds": bench.rounds, "seconds": bench.seconds, "warmup": bench.warmup,
-        "generators": bench.generators, "load_after": machine.machine(options.folder)["load_before"],
-    }  # fmt: skip
+        "rounds": bench.rounds,
+        "seconds": bench.seconds,
+        "warmup": bench.warmup,
+        "generators": bench.generators,
+        "load_after": machine.machine(options.folder)["load_before"],
+    }
     print("\n".join(f"{result.row:<16}{result.verdict}" for result in results))
     if options.evidence or is_complete(options, results):
         print("written: " + ", ".join(evidence.written(facts, results)))

@@ -1,7 +1,7 @@
 """What every row uses: the options, a folder on the disk, and both sides, one at a time.
 
-Invariant: only one side runs at a time; the other one is stopped, not idle. Before the next side starts, the
-data of the last one is deleted and the disk synced, so deletions never slow down the other side's fsync.
+Invariant: Holdfast and a peer never run at the same time. Before the next side starts, the data of the last
+one is deleted and the disk synced, so deletions never slow down the other side's fsync.
 """
 
 from __future__ import annotations
@@ -60,12 +60,22 @@ class Bench:
 
     @contextmanager
     def ours(
-        self, *, splits: tuple[str, ...] = (), budget_bytes: int = 0, module: str = "holdfast_node"
+        self,
+        *,
+        splits: tuple[str, ...] = (),
+        budget_bytes: int = 0,
+        module: str = "holdfast_node",
+        environment: dict[str, str] | None = None,
     ) -> Iterator[Holdfast]:
         with (
             self._home() as home,
             holdfast_side.running(
-                home, self.generators, splits=splits, budget_bytes=budget_bytes, module=module
+                home,
+                self.generators,
+                splits=splits,
+                budget_bytes=budget_bytes,
+                module=module,
+                environment=environment,
             ) as side,
         ):
             yield side

@@ -3,27 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
-from bench import svg
-from bench.percentiles import percent_of
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+
+from bench import plots
+from bench.percentiles import POINTS, percent_of
 from bench.result import Measure, RowResult
 from bench.spread import shown
-from bench.svg import Axis, Bar
 
-WIDTH = 1000
+MET, MISSED = "tab:blue", "tab:orange"
 LATENCY_ROWS = {
     "put-256": ("Holdfast", "etcd"),
     "lget-256": ("Holdfast", "etcd"),
     "mixed-36k": ("from when it was due",),
 }
-MIXED = "mixed, open loop"
 NAMES = {
     ("put-256", "Holdfast"): "put, 256 callers",
     ("put-256", "etcd"): "etcd put",
     ("lget-256", "Holdfast"): "linearizable get, 256",
     ("lget-256", "etcd"): "etcd linearizable get",
-    ("mixed-36k", "from when it was due"): MIXED,
+    ("mixed-36k", "from when it was due"): "mixed, open loop",
 }
+
+
+class Bar(NamedTuple):
+    """How many times better we are, with the range of the rounds and the ratio to reach."""
+
+    label: str
+    ratio: float
+    least: float
+    greatest: float
+    target: float | None
+    note: str
 
 
 def faster(measure: Measure) -> Bar | None:
@@ -38,7 +51,7 @@ def faster(measure: Measure) -> Bar | None:
         target = 1 / target if target else None
     peer = shown(measure.peer.median) if measure.peer else "?"
     note = f"{shown(measure.ours.median)} / {peer} {measure.unit}"
-    return Bar(measure.what, middle, least, greatest, target, at_least=True, note=note)
+    return Bar(measure.what, middle, least, greatest, target, note)
 
 
 def within(measure: Measure) -> Bar | None:
@@ -48,7 +61,7 @@ def within(measure: Measure) -> Bar | None:
         return None
     bound = target.bound
     note = f"{shown(ours.median)} of {bound:g} {target.unit}"
-    return Bar(measure.what, bound / ours.median, bound / ours.greatest, bound / ours.least, 1.0, True, note)
+    return Bar(measure.what, bound / ours.median, bound / ours.greatest, bound / ours.least, 1.0, note)
 
 
 def ratio_bars(results: Sequence[RowResult]) -> list[Bar]:
@@ -69,8 +82,6 @@ def short(what: str) -> str:
     return {
         "rate against our lget-256": "rate to lget",
         "leader's CPU against our lget-256": "leader's CPU",
-        "gets against the echo": "gets",
-        "puts against the echo": "puts",
         "p99 against its p50": "p99 to its p50",
         "bytes a key over key and value": "bytes over",
         "longest stall": "longest",
@@ -91,33 +102,42 @@ def curves(latency: Mapping[str, Mapping[str, float]]) -> dict[str, list[tuple[f
     }
 
 
-def drawn(results: Sequence[RowResult], told: str) -> str:
-    """The chart as SVG."""
-    found = ratio_bars(results)
-    body, y = svg.bars(
-        found,
-        0,
-        "Holdfast beside its peers: how many times better",
-        "right of 1x: better than etcd (or the one named), within its bound; black: target; red: not met",
-    )
+def draw_bars(axes: Axes, bars: Sequence[Bar]) -> None:
+    axes.set_xscale("log")
+    for place, bar in enumerate(bars):
+        is_met = bar.target is None or bar.ratio >= bar.target
+        axes.barh(place, bar.ratio - 1, left=1, height=0.6, color=MET if is_met else MISSED)
+        axes.hlines(place, bar.least, bar.greatest, color="black", linewidth=1)
+        if bar.target is not None:
+            axes.vlines(bar.target, place - 0.4, place + 0.4, color="black", linewidth=2.5)
+        axes.text(1.01, place, bar.note, va="center", transform=axes.get_yaxis_transform())
+    low, high = axes.get_xlim()
+    axes.set_xlim(min(low, 0.5), max(high, 10))
+    plots.label_plainly(axes.xaxis)
+    axes.set_yticks(range(len(bars)), [bar.label for bar in bars])
+    axes.invert_yaxis()
+    axes.axvline(1, color="gray", linewidth=1)
+    axes.set_title("How many times better than the peer or the bound")
+    axes.set_xlabel("thin line: range of the rounds; thick mark: target; orange: not met")
+
+
+def drawn(results: Sequence[RowResult], environment: str) -> Figure:
+    """The chart, with a line about the environment below it."""
+    bars = ratio_bars(results)
     latency = {
         NAMES[result.row, side]: result.latency[side]
         for result in results
         for side in LATENCY_ROWS.get(result.row, ())
         if side in result.latency
     }
-    series = curves(latency)
-    if series:
-        figures = [ms for points in series.values() for _, ms in points]
-        across = Axis(
-            "percentile",
-            1,
-            1000,
-            {tail(p): f"{p:g} %" for p in (0, 50, 75, 90, 95, 99, 99.5, 99.9)},
-        )
-        mark = (5.0, "5 ms: mixed-36k's target at p99") if MIXED in series else None
-        up = Axis("ms", min([*figures, 5]) / 1.3, max([*figures, 5]) * 1.3)
-        body += svg.lines(series, across, up, (90, y + 40, 640, 300), "Latency", mark)
-        y += 400
-    body.append(svg.text(20, y + 16, told, size=11))
-    return svg.document(WIDTH, int(y + 30), body, "Holdfast beside its peers")
+    heights = (1 + 0.3 * len(bars), 3.5)
+    figure = Figure(figsize=(11, sum(heights) + 1), layout="constrained")
+    above, below = figure.subplots(2, height_ratios=heights)
+    draw_bars(above, bars)
+    if series := curves(latency):
+        plots.lines(below, series, title="Latency", xlabel="percentile", ylabel="ms")
+        below.set_xticks([*map(tail, POINTS)], [f"{percent:g} %" for percent in POINTS])
+    else:
+        below.remove()
+    figure.supxlabel(environment, fontsize="small")
+    return figure

@@ -143,13 +143,15 @@ def command(load: Load) -> list[str]:
 
 
 @contextmanager
-def warm(commands: Callable[[int, str], list[str]], count: int) -> Iterator[tuple[list[Generator], Path]]:
+def warm(
+    commands: Callable[[int, str], list[str]], count: int, environment: Mapping[str, str] = os.environ
+) -> Iterator[tuple[list[Generator], Path]]:
     """Starts generators and yields when all are warm. commands(number, samples file): starts one of them."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-samples-")))
         generators = []
         for number in range(count):
-            generator = Generator(commands(number, str(folder / str(number))), os.environ)
+            generator = Generator(commands(number, str(folder / str(number))), environment)
             stack.callback(generator.close)
             generators.append(generator)
         for generator in generators:
@@ -162,9 +164,10 @@ def drive(
     count: int,
     pids: Mapping[str, int],
     meanwhile: Callable[[], None] = lambda: None,
+    environment: Mapping[str, str] = os.environ,
 ) -> Run:
     """One measurement. pids: further processes whose CPU time counts. meanwhile: called during it."""
-    with warm(commands, count) as (generators, folder):
+    with warm(commands, count, environment) as (generators, folder):
         names = {f"generator {n + 1}" if count > 1 else "generator": g.pid for n, g in enumerate(generators)}
         meter = CpuMeter({**pids, **names})
         for generator in generators:
@@ -183,6 +186,7 @@ def drive_ours(
     generators: int,
     pids: Mapping[str, int],
     meanwhile: Callable[[], None] = lambda: None,
+    environment: Mapping[str, str] = os.environ,
 ) -> Run:
     """One measurement with our generators."""
     loads = ours(load, generators)
@@ -191,4 +195,5 @@ def drive_ours(
         generators,
         pids,
         meanwhile,
+        environment,
     )

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench import charts
+from bench import charts, plots
 from bench.driving import ROOT
 from bench.gateway import PACK_S
 from bench.result import Measure, RowResult
@@ -35,7 +35,7 @@ def written(facts: Mapping[str, Any], results: Sequence[RowResult], place: Path 
     pages = {
         "bench.json": json.dumps(document, indent=1, allow_nan=False) + "\n",
         "bench.md": page(facts, results),
-        "bench.svg": charts.drawn(results, environment_of(facts)),
+        "bench.svg": plots.as_svg(charts.drawn(results, environment_of(facts))),
     }
     place.mkdir(parents=True, exist_ok=True)
     for name, text in pages.items():

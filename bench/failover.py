@@ -28,7 +28,7 @@ KINDS = ("leader", "all", "power", "torn")
 
 
 def say(line: str) -> None:
-    print(line, flush=True)  # noqa: T201 a script
+    print(line, flush=True)
 
 
 async def repeat(kind: str, times: int) -> list[Run]:

@@ -1,6 +1,6 @@
 """A gateway for many devices: `python -m bench.gateway LOAD`, LOAD being `load.Load` as JSON.
 
-Requests arrive in an open loop (see open_loop.py) and travel together. Those that arrive within PACK_S are
+Requests arrive in an open loop (see arrivals.py) and travel together. Those that arrive within PACK_S are
 sent as one frame to the leader (linearizable gets and puts) and one to a replica in turn (session gets, with
 the session's token). The frames are encoded as the SDK does it, but sent without its calls, because its
 futures would cost more than the cluster, and the row would measure them. It supports only one shard.
@@ -29,15 +29,17 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.token import Token
 
 from bench import percentiles
-from bench.closed_loop import Tally
+from bench.arrivals import BURST_S, arrivals, due_at
 from bench.frame_stream import FrameStream
 from bench.generator import measured, say, settle, wait_for_start
 from bench.load import Load
-from bench.open_loop import BURST_S, OUTSTANDING_MAX, arrivals, due_at
+from bench.tally import Tally
 from bench.traffic import PLAN, drawn
 
 PACK_S = 0.003
 """How long a gateway collects requests; part of the measured latency."""
+OUTSTANDING_MAX = 100_000
+"""Further requests are dropped and counted. Such a run has failed anyway."""
 OPERATIONS_MAX = 256
 """Maximum number of requests in one frame."""
 
@@ -165,7 +167,7 @@ async def run(load: Load) -> None:
         await wait_for_start()
         began = time.perf_counter()
         tally = await gateway.ask(load.rate, load.seconds)
-        say(measured(tally, time.perf_counter() - began, 1, {}))
+        say(measured(tally, time.perf_counter() - began, 1))
         if load.samples:
             percentiles.write(tally.samples, Path(load.samples))
         say({"event": "written"})

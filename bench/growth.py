@@ -40,7 +40,7 @@ class Held(NamedTuple):
 
 
 def say(line: str) -> None:
-    print(line, flush=True)  # noqa: T201 a script
+    print(line, flush=True)
 
 
 class Growth:

@@ -49,9 +49,9 @@ class Holdfast:
         return {f"node {node.number}" if node.number != leader else "leader": node.pid for node in self.nodes}
 
     def run(self, load: Load, meanwhile: Callable[[], None] = lambda: None) -> Run:
-        """Runs one measurement, with the cluster's endpoints. meanwhile: called after its start."""
+        """Runs one measurement, with the SDK of the cluster's commit. meanwhile: called after its start."""
         load = replace(load, endpoints=self.endpoints)
-        return drive_ours(load, self.generators, self.pids(), meanwhile)
+        return drive_ours(load, self.generators, self.pids(), meanwhile, self.cluster.environment)
 
     def metrics(self) -> list[exposition.Samples]:
         """The current metrics of each node."""
@@ -106,7 +106,7 @@ def running(
     module: str = "holdfast_node",
     environment: dict[str, str] | None = None,
 ) -> Iterator[Holdfast]:
-    """Runs a fresh cluster, and stops it at the end."""
+    """Runs a fresh cluster, and stops it at the end. environment: for its nodes and its generators."""
     cluster = ProcessCluster(home, nodes=nodes, splits=splits, module=module, environment=environment)
     if budget_bytes:
         for node in cluster.nodes.values():  # the namespace is the last table in the file

@@ -18,7 +18,7 @@ TIMEOUT_S = 5.0
 class Load:
     """The work of one generator.
 
-    kind: put, lget, sget, batch (put_many of `batch` pairs), mixed (reads and writes), echo; gateway: like
+    kind: put, lget, sget, batch (put_many of `batch` pairs), mixed (reads and writes); gateway: like
         mixed, but sent by gateway.py instead of the SDK.
     rate: requests per second of an open loop; 0: closed loop with `callers`.
     first: number of the first caller, so that generators do not use the same keys at the same time.
@@ -45,9 +45,6 @@ class Load:
     """The share of all reads that go to one key."""
     seed: int = 1
     samples: str = ""
-    frames_out: int = 0
-    frame_out_bytes: int = 0
-    frame_in_bytes: int = 0
 
     def text(self) -> str:
         return json.dumps(asdict(self))

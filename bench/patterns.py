@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import statistics
@@ -19,12 +20,12 @@ from holdfast.patterns import Cached
 
 from bench import percentiles
 from bench.bench import Bench
-from bench.closed_loop import closed_loop
 from bench.driving import Generator
 from bench.generator import say, settle
 from bench.holdfast_side import Holdfast
 from bench.processes import CpuMeter
 from bench.quiet import wait
+from bench.tally import tallied
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import command
 
@@ -115,7 +116,7 @@ def outage(_: Bench, side: Holdfast) -> None:
                 ages.append((await rows.fetch(key)).age_s)
                 await asyncio.sleep(0.01)
 
-            await closed_loop(read, CALLERS, 0, 200, 61)
+            await tallied(read, itertools.cycle(range(200)), 61, callers=CALLERS)
             await rows.settled()
 
     uvloop.run(run())
@@ -164,16 +165,16 @@ def hot(_: Bench, side: Holdfast) -> None:
 
         async with holdfast.connect(side.endpoints, near_cache=near_cache) as client:
             await client.put("hot", VALUE)
-            await closed_loop(read, 256, 0, 1, 1)
+            await tallied(read, itertools.repeat(0), 1, callers=256)
             meter = CpuMeter(side.pids())
-            reads = len((await closed_loop(read, 256, 0, 1, 3)).samples)
+            reads = len((await tallied(read, itertools.repeat(0), 3, callers=256)).samples)
             return meter.seconds()["leader"] / reads * 1e6
 
     async def detected_s() -> float:
         async with holdfast.connect(side.endpoints) as client:
             began, busy = (
                 time.monotonic(),
-                asyncio.create_task(closed_loop(lambda _: client.get("new"), 4, 0, 1, 3)),
+                asyncio.create_task(tallied(lambda _: client.get("new"), itertools.repeat(0), 3, callers=4)),
             )
             while "new" not in str(await asyncio.to_thread(command, side.cluster, "shard top --keys")):
                 pass

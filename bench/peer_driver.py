@@ -1,6 +1,7 @@
 """Builds peerload, the compiled client for the peers, and creates its command line.
 
 This needs no network: Debian's golang-etcd-server-dev installs etcd's client where Go's GOPATH mode finds it.
+Folders in the variable GOPATH are searched first, so unpacked packages work too.
 The program is rebuilt when a source file is newer. The build cache and the program are in `.cache/`.
 """
 
@@ -15,7 +16,7 @@ from bench.driving import ROOT
 
 SOURCES = Path(__file__).with_name("peerload")
 PROGRAM = ROOT / ".cache" / "peerload"
-GOCODE = Path("/usr/share/gocode")
+GOCODE = "/usr/share/gocode"
 PACKAGES = "apt-get install etcd-server redis-server redis-tools golang-go golang-etcd-server-dev"
 
 
@@ -28,14 +29,15 @@ def built() -> Path:
     newest = max(source.stat().st_mtime for source in SOURCES.glob("*.go"))
     if PROGRAM.exists() and PROGRAM.stat().st_mtime >= newest:
         return PROGRAM
-    if not (GOCODE / "src/go.etcd.io/etcd/clientv3").is_dir():
+    roots = [*filter(None, os.environ.get("GOPATH", "").split(os.pathsep)), GOCODE]
+    if not any(Path(root, "src/go.etcd.io/etcd/clientv3").is_dir() for root in roots):
         raise PeerAbsentError(f"etcd's Go client is not installed: {PACKAGES}")
     cache = ROOT / ".cache" / "go"
     cache.mkdir(parents=True, exist_ok=True)
     environment = {
         **os.environ,
         "GO111MODULE": "off",
-        "GOPATH": f"{cache}:{GOCODE}",
+        "GOPATH": os.pathsep.join([str(cache), *roots]),
         "GOCACHE": str(cache / "build"),
         "GOFLAGS": "",
     }

@@ -122,10 +122,15 @@ def notes(runs: list[Run], who: str) -> list[str]:
     return [f"{who}: {errors} requests failed: {runs[-1].said[0]['last_error']}"] if errors else []
 
 
+def session_load(bench: Bench) -> Load:
+    """The load of `sget-256`, on a cluster that has its keys already."""
+    return Load("sget", "", callers=MANY, seconds=bench.seconds, warmup=bench.warmup)
+
+
 def sessions(bench: Bench) -> RowResult:
     """Session gets, compared with linearizable gets on the same cluster and etcd's serializable ones."""
     row = "sget-256"
-    load = Load("sget", "", callers=MANY, seconds=bench.seconds, warmup=bench.warmup)
+    load = session_load(bench)
 
     def ours(side: Holdfast) -> tuple[Run, Run]:
         linearizable = report_round(bench, "linearizable", side.run(PAIRINGS["lget-256"].load(bench)))

@@ -33,7 +33,7 @@ MOMENT_S_MAX = 0.4
 
 
 def say(line: str) -> None:
-    print(line, flush=True)  # noqa: T201 a script
+    print(line, flush=True)
 
 
 class Runs:

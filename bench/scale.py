@@ -21,11 +21,14 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from bench import churn_curve, load_curves, machine, overload_curve, scale_record, standing_curves, svg
+from matplotlib.figure import Figure
+
+from bench import churn_curve, load_curves, machine, overload_curve, plots, scale_record, standing_curves
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
 from bench.load_curves import Points
 from bench.scale_record import Record
+from bench.spread import amount
 
 
 class Plot(NamedTuple):
@@ -49,14 +52,13 @@ class Curve(NamedTuple):
 
 RATES = Plot("Rate", "operations/s", {"puts": "put_rate", "linearizable gets": "get_rate"})
 LATENCIES = Plot(
-    "Latency", "ms",
+    "Latency",
+    "ms",
     {"put p50": "put_p50_ms", "put p99": "put_p99_ms", "get p50": "get_p50_ms", "get p99": "get_p99_ms"},
-)  # fmt: skip
+)
 
 CURVES: dict[str, Curve] = {
-    "shards": Curve(
-        "shards", (1, 2, 4, 8, 16, 32, 64), load_curves.shards, (RATES, LATENCIES)
-    ),
+    "shards": Curve("shards", (1, 2, 4, 8, 16, 32, 64), load_curves.shards, (RATES, LATENCIES)),
     "keys": Curve(
         "keys in one shard",
         (1_000, 10_000, 100_000, 1_000_000, 2_000_000),
@@ -82,14 +84,18 @@ CURVES: dict[str, Curve] = {
         standing_curves.watchers,
         (
             Plot(
-                "Delivery, from a put's call to the watcher", "ms",
+                "Delivery, from a put's call to the watcher",
+                "ms",
                 {
-                    "own key p50": "own_delivery_p50_ms", "own key p99": "own_delivery_p99_ms",
-                    "key of all p50": "all_delivery_p50_ms", "key of all p99": "all_delivery_p99_ms",
+                    "own key p50": "own_delivery_p50_ms",
+                    "own key p99": "own_delivery_p99_ms",
+                    "key of all p50": "all_delivery_p50_ms",
+                    "key of all p99": "all_delivery_p99_ms",
                 },
             ),
             Plot(
-                "While 64 callers put as fast as they can", "a second",
+                "While 64 callers put as fast as they can",
+                "a second",
                 {"puts": "flood_put_rate", "events delivered": "flood_events_a_second"},
             ),
             Plot("Memory of a watcher on its node", "bytes", {"own key": "own_bytes_a_watcher"}),
@@ -128,28 +134,18 @@ CURVES: dict[str, Curve] = {
         (Plot("Memory of the largest replica", "MB", {"RSS": "rss_mb"}),),
         grows=True,
     ),
-}  # fmt: skip
-
-PLOT_WIDTH, PLOT_HEIGHT, STEP = 560, 220, 320
+}
 
 
-def drawn(name: str, curve: Curve, record: Record) -> str:
-    """The charts of a curve as SVG."""
-    body: list[str] = []
-    points = record.points(name)
-    shown = 0
-    for plot in curve.plots:
-        series = scale_record.series(points, plot.names)
-        if not series:
-            continue
-        figures = [figure for line in series.values() for _, figure in line]
-        xs = [x for line in series.values() for x, _ in line]
-        across = svg.Axis(curve.across, min(xs), max([*xs, min(xs) * 2]))
-        up = svg.Axis(plot.unit, min(figures) / 1.5, max(figures) * 1.5)
-        place = (90, 50 + STEP * shown, PLOT_WIDTH, PLOT_HEIGHT)
-        body += svg.lines(series, across, up, place, plot.title)
-        shown += 1
-    return svg.document(900, 40 + STEP * max(1, shown), body, f"Scale: {name}")
+def drawn(name: str, curve: Curve, record: Record) -> Figure:
+    """The charts of a curve, without those that have no figures."""
+    found = [(plot, scale_record.series(record.points(name), plot.names)) for plot in curve.plots]
+    found = [(plot, series) for plot, series in found if series]
+    figure = Figure(figsize=(9, 3.2 * max(1, len(found))), layout="constrained")
+    for place, (plot, series) in enumerate(found, 1):
+        axes = figure.add_subplot(len(found), 1, place)
+        plots.lines(axes, series, title=plot.title, xlabel=curve.across, ylabel=plot.unit)
+    return figure
 
 
 def options_of(arguments: Sequence[str]) -> argparse.Namespace:
@@ -186,8 +182,8 @@ def measure(
     for x, figures in CURVES[name].run(bench, points):
         facts = {"machine": machine.machine(options.folder), "versions": machine.versions()}
         record.add(name, x, figures, {**facts, "seconds": options.seconds})
-        shown = ", ".join(f"{key} {svg.amount(round(value, 2))}" for key, value in figures.items())
-        print(f"{svg.amount(x)}: {shown} ({time.monotonic() - began:.0f} s)", flush=True)
+        shown = ", ".join(f"{key} {amount(round(value, 2))}" for key, value in figures.items())
+        print(f"{amount(x)}: {shown} ({time.monotonic() - began:.0f} s)", flush=True)
 
 
 def main() -> None:
@@ -196,23 +192,21 @@ def main() -> None:
     options.folder.mkdir(parents=True, exist_ok=True)
     record = Record(options.out / "record.jsonl", machine.commit())
     place = Path(tempfile.mkdtemp(prefix="scale-", dir=options.folder))
-    bench = Bench(
-        place, seconds=options.seconds, warmup=options.warmup, generators=options.generators
-    )  # fmt: skip
+    bench = Bench(place, seconds=options.seconds, warmup=options.warmup, generators=options.generators)
     only = {float(point) for point in options.points.split(",") if point}
     try:
         for name in [name for name in options.curves.split(",") if name] or CURVES:
             curve = CURVES[name]
             wanted = [point for point in curve.points if not only or point in only]
             left = wanted if options.again else record.left(name, wanted)
-            print(f"--- {name}: {curve.across} {', '.join(svg.amount(x) for x in left) or '(all done)'}")
+            print(f"--- {name}: {curve.across} {', '.join(amount(x) for x in left) or '(all done)'}")
             for points in together(curve, left):
                 try:
                     measure(options, bench, record, name, points)
                 except Exception:  # noqa: BLE001 - any error: the other points are still useful
                     traceback.print_exc()
-                    print(f"FAILED: {name} {', '.join(map(svg.amount, points))}", flush=True)
-            (options.out / f"{name}.svg").write_text(drawn(name, curve, record))
+                    print(f"FAILED: {name} {', '.join(map(amount, points))}", flush=True)
+            (options.out / f"{name}.svg").write_text(plots.as_svg(drawn(name, curve, record)))
     finally:
         shutil.rmtree(place, ignore_errors=True)
 

@@ -1,4 +1,4 @@
-"""What TLS and rights cost: `python -m bench.security [--rounds N] [--before CHECKOUT]`.
+"""What TLS and rights cost: `python -m bench.security [--rounds N]`.
 
 One cluster for each side runs all the time. They get the load in short turns and in random order, so that
 a change of the machine's speed meets all of them. Each side is compared with the one before it, round by
@@ -8,7 +8,6 @@ round.
 from __future__ import annotations
 
 import argparse
-import asyncio
 import contextlib
 import itertools
 import random
@@ -20,6 +19,7 @@ from pathlib import Path
 import holdfast
 import uvloop
 
+from bench.tally import tallied
 from tests.integration.process_cluster import running
 from tests.integration.secured_cluster import secured
 
@@ -30,17 +30,16 @@ KEYS = [b"bench/%05d" % number for number in range(10_000)]
 
 async def turn(client, kind, callers):
     """Operations a second; for one caller the median latency in ms."""
-    keys, latencies, began = itertools.cycle(KEYS), [], time.perf_counter()
-
-    async def caller():
-        while (now := time.perf_counter()) < began + TURN_S:
-            await (client.put(next(keys), VALUE) if kind == "put" else client.get(next(keys)))
-            latencies.append(time.perf_counter() - now)
-
-    await asyncio.gather(*(caller() for _ in range(callers)))
-    return (
-        len(latencies) / (time.perf_counter() - began) if callers > 1 else 1000 * statistics.median(latencies)
-    )
+    calls = {
+        "put": lambda place: client.put(KEYS[place], VALUE),
+        "get": lambda place: client.get(KEYS[place]),
+    }
+    began = time.perf_counter()
+    tally = await tallied(calls[kind], itertools.cycle(range(len(KEYS))), TURN_S, callers=callers)
+    assert not tally.reasons, tally.reasons
+    if callers == 1:
+        return 1000 * statistics.median(tally.samples)
+    return len(tally.samples) / (time.perf_counter() - began)
 
 
 def report(kind, callers, figures):
@@ -73,14 +72,9 @@ async def measure(sides, rounds):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=30)
-    parser.add_argument("--before", type=Path, help="a checkout whose nodes have neither TLS nor rights")
     given, sides = parser.parse_args(), {}
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        if given.before:
-            path = ":".join(str(given.before.resolve() / part) for part in ("client", "raft", "cachenode"))
-            before = stack.enter_context(running(home / "before", environment={"PYTHONPATH": path}))
-            sides["before"] = {"endpoints": before.endpoints}
         sides["plaintext"] = {"endpoints": stack.enter_context(running(home / "plain")).endpoints}
         tls, rights = (stack.enter_context(secured(home / name)) for name in ("tls", "rights"))
         tls.run("auth disable")

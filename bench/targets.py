@@ -1,7 +1,6 @@
 """The target of each row, and whether a figure meets it.
 
-Ratios are ours / the peer's in the same run. Figures without a peer have absolute bounds. Each target
-was set before the work that should reach it.
+Ratios are ours / the peer's in the same run. Figures without a peer have absolute bounds.
 """
 
 from __future__ import annotations
@@ -42,8 +41,6 @@ TARGETS: dict[tuple[str, str], Target] = {
     ("sget-256", "leader's CPU against our lget-256"): Target(0.333, at_least=False),
     ("batch-put-100", "rate"): Target(1.2, at_least=True),
     ("redis-256", "puts, acknowledged"): Target(1, at_least=True),
-    ("echo-floor", "gets against the echo"): Target(0.5, at_least=True),
-    ("echo-floor", "puts against the echo"): Target(0.25, at_least=True),
     ("mixed-36k", "p99"): Target(8, at_least=False, of_ratio=False, unit="ms"),
     ("mixed-36k", "leader changes"): Target(0, at_least=False, of_ratio=False),
     ("mixed-36k", "rate kept"): Target(0.99, at_least=True),
@@ -61,7 +58,6 @@ ROWS = (
     "lget-256",
     "sget-256",
     "batch-put-100",
-    "echo-floor",
     "mixed-36k",
     "memory-1m",
     "snapshot-stall",

@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Iterator
 
 import holdfast
 from holdfast import Level
 from holdfast_cli.bench.zipf import Zipf
 
-from bench.load import Load
+from bench.load import CALLER_STRIDE, STRIDE, Load
+from bench.tally import Call
 
-Call = Callable[[int], Awaitable[object]]
 PLAN = 1 << 18
 """Precomputed requests of an open loop, used repeatedly. Drawing while measuring would cost time."""
 FILLERS = 384
 FILL_BYTES = 1 << 22
 FILL_ATTEMPTS = 20
+
+
+def places(load: Load) -> Iterator[int]:
+    """The numbers of the keys of a closed loop: all in turn, scattered, without end."""
+    start = load.first * CALLER_STRIDE
+    return itertools.cycle([(start + step * STRIDE) % load.keys for step in range(load.keys)])
 
 
 def by_place(client: holdfast.Client, load: Load) -> Call:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import xml.etree.ElementTree as ET
 
-from bench import charts, evidence, exposition, svg
+import pytest
+
+from bench import charts, evidence, exposition, plots, spread
 from bench.machine import first_version
 from bench.redis_side import rates
 from bench.result import RowResult, measure
@@ -87,12 +89,23 @@ def test_bars_show_how_many_times_better_we_are():
     assert bars["put-256: rate"][2:4] == (6.0, 7.0)
 
 
-def test_a_figure_outside_of_the_axis_is_placed_at_its_end():
+@pytest.mark.parametrize("ours", [0.001, 1000.0])
+def test_the_axis_covers_every_bar(ours):
     """Bars never leave the chart."""
-    assert svg.log_place(1000.0, 0.1, 10.0, 50, 100) == 150
-    assert svg.log_place(1.0, 0.1, 10.0, 50, 100) == 100
+    result = RowResult("put-256", [measure("put-256", "rate", "operations/s", [ours], [1.0], "etcd")])
+
+    low, high = charts.drawn([result], "").axes[0].get_xlim()
+
+    assert low < ours < high
+
+
+def test_the_same_results_give_the_same_picture():
+    """It has no date and no random names."""
+    first, second = (plots.as_svg(charts.drawn(results(), "")) for _ in range(2))
+
+    assert first == second
 
 
 def test_amounts_are_short():
     """As labels of an axis."""
-    assert [svg.amount(f) for f in (16, 1_000, 2_000_000, 0.5)] == ["16", "1k", "2M", "0.5"]
+    assert [spread.amount(f) for f in (16, 1_000, 2_000_000, 0.5)] == ["16", "1k", "2M", "0.5"]

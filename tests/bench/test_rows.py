@@ -7,22 +7,12 @@ from array import array
 import pytest
 
 from bench.driving import Run
-from bench.echo_row import Shape, shape_of
 from bench.holdfast_side import elections
 from bench.mixed_row import Trial
 
 
 def run(operations: int, seconds: float, errors: int = 0, **said: object) -> Run:
     return Run(operations, errors, seconds, array("d", [0.001] * 100), {}, [said])
-
-
-def test_the_echo_uses_frames_like_our_run():
-    """The same bytes and operations per frame, and as many frames as the callers fill."""
-    frames = {"frames_out": 10, "bytes_out": 3000, "frames_in": 20, "bytes_in": 500}
-
-    assert shape_of(run(1000, 1.0, frames=frames)) == Shape(100.0, 300, 50)
-    assert Shape(100.0, 300, 50).under_way == 3
-    assert Shape(1000.0, 300, 50).under_way == 1
 
 
 def test_a_rate_is_kept_if_all_requests_are_answered_in_time():

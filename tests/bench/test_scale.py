@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import xml.etree.ElementTree as ET
 
-from bench import scale, scale_record
+from bench import plots, scale, scale_record
 from bench.cuts import cuts
 from bench.load import Load
 from bench.overload_curve import Probe, recovered_after
@@ -52,7 +52,7 @@ def test_every_curve_can_be_drawn_from_one_point(tmp_path):
     for name, curve in scale.CURVES.items():
         record = Record(tmp_path / name, "abc")
         record.add(name, 1.0, dict.fromkeys((n for p in curve.plots for n in p.names.values()), 3.0), {})
-        picture = scale.drawn(name, curve, record)
+        picture = plots.as_svg(scale.drawn(name, curve, record))
 
         ET.fromstring(picture)
         assert all(plot.title in picture for plot in curve.plots)

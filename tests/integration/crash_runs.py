@@ -1,4 +1,4 @@
-"""Crash runs for tests and for `bench/failover.py`: each kills nodes under load and returns the broken promises.
+"""Crash runs for tests and `bench/failover.py`: each kills nodes under load and returns the broken promises.
 
 The published figures come from the same code as the tests.
 """

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Iterator
 
+import holdfast
 import pytest
+from holdfast_chaos.cluster import releases
 
+from bench import earlier
+from bench.bench import Bench
 from bench.churn_curve import churn
-from bench.closed_loop import Tally
 from bench.gateway import Gateway
 from bench.load import Load
+from bench.tally import Tally, tallied
 from tests.integration.process_cluster import ProcessCluster, running
 
 
@@ -45,3 +50,29 @@ def test_a_gateway_gets_an_answer_to_every_request(cluster: ProcessCluster) -> N
 def test_the_churn_generator_counts_its_connections_and_ends(cluster: ProcessCluster) -> None:
     """Even if some are refused."""
     assert asyncio.run(churn(cluster.endpoints, 1.0, 1)) > 0
+
+
+def test_an_open_loop_accounts_for_every_request(cluster: ProcessCluster) -> None:
+    """Each is answered, has failed, or was never sent."""
+
+    async def asked() -> Tally:
+        async with holdfast.connect(cluster.endpoints) as client:
+            keys = itertools.cycle(["key", "k" * 2000])
+            return await tallied(lambda _: client.get(next(keys)), itertools.count(), 0.999, rate=200)
+
+    tally = asyncio.run(asked())
+
+    assert len(tally.samples) + tally.reasons.total() + tally.dropped == 200
+    assert len(tally.samples) - tally.reasons.total() in {0, 1}
+
+
+@pytest.mark.skipif(not releases.exists("b4bf8ea"), reason="this checkout lacks the commit b4bf8ea")
+def test_the_earlier_side_of_a_comparison_uses_the_sdk_of_its_commit(tmp_path) -> None:
+    """Otherwise this checkout would be compared with itself."""
+    bench = Bench(tmp_path, rounds=1, seconds=0.2, warmup=0.0)
+
+    ((now, before),) = earlier.measured(bench, "b4bf8ea", ["sget-256"])["sget-256"]
+
+    assert now.said[0]["sdk"] == holdfast.__file__
+    assert before.said[0]["sdk"].startswith(str(tmp_path))
+    assert (now.errors, before.errors) == (0, 0)

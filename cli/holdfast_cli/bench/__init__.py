@@ -1,8 +1,8 @@
 """`holdfast bench`: puts load on a cluster from several processes, and measures rates and latencies.
 
 command.py runs a bench, options.py makes its plan. workers.py starts the processes (worker.py), each of which
-runs a Generator. They report Counts for every second; timeline.py combines them, screen.py shows them while
-the bench runs and summary.py when it has ended.
+runs a Generator in the loops of loops.py. They report Counts for every second; timeline.py combines them,
+screen.py shows them while the bench runs and summary.py when it has ended.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """The load that one process makes: concurrent callers over one client, counted second by second.
 
-Closed loop (no rate): a caller starts its next operation when the last one is answered.
-
-Open loop (a rate): operations are due at equal intervals, and a free caller starts each of them when it is
-due. Latency counts from the due time, so operations that wait behind a slow one are measured too (no
-coordinated omission). Operations for which no caller was free until the end are counted as not begun.
+loops.py decides when an operation starts.
 
 Invariant: a failed operation is counted and never ends the load.
 """
@@ -13,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
@@ -23,13 +18,11 @@ from holdfast.errors import HoldfastError
 from holdfast.types import Level
 
 from holdfast_cli.bench.counts import Counts, Failure
-from holdfast_cli.bench.pacing import Schedule
-from holdfast_cli.bench.plan import DELETE, GET, INCREMENT, PUT, Pace, Plan
+from holdfast_cli.bench.loops import Loops, clock
+from holdfast_cli.bench.plan import DELETE, GET, INCREMENT, PUT, Plan
 
 FILL_CALLERS: Final = 256
 SECOND_S: Final = 1.0
-
-clock: Final = time.perf_counter
 
 
 class Generator:
@@ -45,17 +38,21 @@ class Generator:
         self._actions = self._make_actions()
         self._counts = Counts()
         self._reported_at = 0.0
-        self._measure_from = self._end = 0.0
-        self._started = 0
-        self._schedule: Schedule | None = None
+        self._loops = Loops(
+            self._operate,
+            callers=plan.callers,
+            seconds=plan.seconds,
+            rate=plan.rate,
+            total=plan.total,
+            warmup_s=plan.warmup_s,
+            phase=plan.share / plan.shares,
+        )
         self._is_stopped = False
 
     def stop(self) -> None:
         """Starts no further operation. Those in flight are still counted."""
         self._is_stopped = True
-        self._end = min(self._end, clock())
-        if self._schedule is not None:
-            self._schedule.stop(self._end)
+        self._loops.stop()
 
     async def fill(self, report: Callable[[int], None]) -> None:
         """Writes this process's keys and reports their number every second. Raises HoldfastError."""
@@ -83,41 +80,17 @@ class Generator:
 
     async def run(self) -> None:
         """Warms up and measures. Returns when all operations are answered."""
-        plan, start = self._plan, clock()
-        self._measure_from = self._reported_at = start + plan.warmup_s
-        if not self._is_stopped:
-            self._end = float("inf") if plan.seconds is None else self._measure_from + plan.seconds
-        if plan.rate is None:
-            callers = [self._closed_loop() for _ in range(plan.callers)]
-        else:
-            pace = Pace(start, plan.rate, plan.share / plan.shares)
-            last = None if plan.total is None else pace.due_before(self._measure_from) + plan.total
-            loop = asyncio.get_running_loop()
-            self._schedule = schedule = Schedule(pace, self._end, last, loop, clock)
-            callers = [self._open_loop(schedule) for _ in range(plan.callers)]
-            loop.call_later(plan.warmup_s, schedule.skip_before, self._measure_from)
+        start = clock()
+        self._reported_at = start + self._plan.warmup_s
         reporting = asyncio.ensure_future(self._report_seconds())
         try:
-            await asyncio.gather(*callers)
+            not_begun = await self._loops.run(start)
         finally:
             reporting.cancel()
-        if self._schedule is not None:
-            self._counts.not_begun = self._schedule.count_not_begun()
+        self._counts.not_begun = not_begun
         self._report()
 
-    # ---- callers ----
-
-    async def _closed_loop(self) -> None:
-        while (now := clock()) < self._end:
-            if is_counted := now >= self._measure_from:
-                if self._started == self._plan.total:
-                    return
-                self._started += 1
-            await self._operate(now, is_counted)
-
-    async def _open_loop(self, schedule: Schedule) -> None:
-        while (operation := schedule.overdue() or await schedule.wait()) is not None:
-            await self._operate(operation.counts_from, operation.due >= self._measure_from)
+    # ---- operations ----
 
     async def _operate(self, counts_from: float, is_counted: bool) -> None:
         kind, key = next(self._operations)

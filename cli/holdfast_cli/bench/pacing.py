@@ -10,15 +10,33 @@ waited, latency counts from at most TIMER_S after the due time.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
-
-from holdfast_cli.bench.plan import Pace
 
 # Resolution of the event loop's timers.
 TIMER_S: Final = 0.001
 # An operation that was due shortly before the end may still start this long after it.
 GRACE_S: Final = 0.02
+
+
+class Pace(NamedTuple):
+    """The due times of an open loop: equal intervals from `start` on.
+
+    phase: offset as a fraction of an interval. It interleaves the processes of a bench.
+    """
+
+    start: float
+    rate: float
+    phase: float = 0.0
+
+    def due(self, number: int) -> float:
+        """The due time of an operation, numbered from 0."""
+        return self.start + (number + self.phase) / self.rate
+
+    def due_before(self, end: float) -> int:
+        """The number of operations that are due before `end`."""
+        return max(math.ceil((end - self.start) * self.rate - self.phase), 0)
 
 
 class DueOperation(NamedTuple):

@@ -7,7 +7,6 @@ no separator, so it is its own unit, and in a hashed namespace the keys are spre
 from __future__ import annotations
 
 import json
-import math
 import random
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
@@ -138,22 +137,3 @@ class Plan(NamedTuple):
 
 def _part(whole: int, share: int, shares: int) -> int:
     return whole // shares + (share < whole % shares)
-
-
-class Pace(NamedTuple):
-    """The due times of an open loop: equal intervals from `start` on.
-
-    phase: offset as a fraction of an interval. It interleaves the processes of a bench.
-    """
-
-    start: float
-    rate: float
-    phase: float = 0.0
-
-    def due(self, number: int) -> float:
-        """The due time of an operation, numbered from 0."""
-        return self.start + (number + self.phase) / self.rate
-
-    def due_before(self, end: float) -> int:
-        """The number of operations that are due before `end`."""
-        return max(math.ceil((end - self.start) * self.rate - self.phase), 0)

@@ -7,8 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from holdfast_cli.bench.pacing import GRACE_S, TIMER_S, DueOperation, Schedule
-from holdfast_cli.bench.plan import Pace
+from holdfast_cli.bench.pacing import GRACE_S, TIMER_S, DueOperation, Pace, Schedule
 
 
 class Clockwork:

@@ -7,7 +7,8 @@ import random
 from collections import Counter
 
 from holdfast_cli.bench import plan as bench_plan
-from holdfast_cli.bench.plan import Pace, Plan
+from holdfast_cli.bench.pacing import Pace
+from holdfast_cli.bench.plan import Plan
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,4 +1,4 @@
-"""The times at which requests of an open loop are due."""
+"""The times at which requests of a gateway are due."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from bench.closed_loop import Tally
+from bench.arrivals import BURST_S, arrivals, due_at, due_until
 from bench.mixed_row import bisected, with_failures
-from bench.open_loop import BURST_S, arrivals, due_at, due_until
+from bench.tally import Tally
 
 
 @pytest.mark.parametrize("rate", [36_000.0, 12_000.0, 500.0, 7.0])

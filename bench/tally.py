@@ -1,0 +1,54 @@
+"""Runs a call in the loops of `holdfast bench`, and keeps every latency, as peerload does for the peers."""
+
+from __future__ import annotations
+
+import math
+from array import array
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+
+import holdfast
+from holdfast_cli.bench.loops import Loops, clock
+
+Call = Callable[[int], Awaitable[object]]
+OPEN_S = 0.25
+"""An open loop has a caller for each request of this period. Further requests wait, and the wait counts."""
+
+
+class Tally:
+    """The results of a load.
+
+    Attributes:
+        samples: the seconds of each success.
+        late: in an open loop, the seconds by which requests started late.
+        dropped: requests of an open loop that were never sent.
+    """
+
+    def __init__(self) -> None:
+        self.samples: array[float] = array("d")
+        self.reasons: Counter[str] = Counter()
+        self.late: array[float] = array("d")
+        self.dropped = 0
+
+
+async def tallied(
+    call: Call, numbers: Iterator[int], seconds: float, *, callers: int = 1, rate: float | None = None
+) -> Tally:
+    """Calls `call` with each number in turn: from `callers` in a closed loop, or at `rate` per second."""
+    tally = Tally()
+    take = tally.samples.append
+
+    async def operate(counts_from: float, _is_counted: bool) -> None:
+        if rate:
+            tally.late.append(clock() - counts_from)
+        try:
+            await call(next(numbers))
+        except holdfast.HoldfastError as problem:
+            tally.reasons[f"{problem.reason.name} {problem.outcome.name}"] += 1
+        else:
+            take(clock() - counts_from)
+
+    if rate:
+        callers = math.ceil(rate * OPEN_S)
+    tally.dropped = await Loops(operate, callers=callers, seconds=seconds, rate=rate).run(clock())
+    return tally
