@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
+from functools import cache
 from pathlib import Path
 
 import click
@@ -15,7 +17,8 @@ from tests.repo.sources import ROOT, shown, text_files
 
 MARKDOWN = [path for path in text_files() if path.suffix == ".md"]
 COMMANDS = dict(reference.commands(root))
-LINK = re.compile(r"\[[^\]]+\]\((?!https?:|#|mailto:)([^)#\s]+)")
+LINK = re.compile(r"\[[^\]]+\]\((?!https?:|mailto:)([^)\s]+)")
+FENCED_CODE = re.compile(r"(?ms)^```.*?^```")
 SOURCE_FILE = re.compile(r"`([\w./]+\.(?:py|proto))`")
 # A citation of a page in source text, with or without a heading.
 CITATION = re.compile(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?")
@@ -53,18 +56,33 @@ def test_the_errors_page_explains_every_reason():
     assert [reason.name for reason in Reason if f"`{reason.name}`" not in text] == []
 
 
+@cache
+def anchors(page: Path) -> set[str]:
+    """The headings of a page, in the form that links use. Equal headings are numbered from the second on."""
+    headings = re.findall(r"(?m)^#+ (.+)$", FENCED_CODE.sub("", page.read_text()))
+    names = Counter(re.sub(r"[^\w -]", "", heading.lower()).strip().replace(" ", "-") for heading in headings)
+    return {f"{name}-{n}" if n else name for name, count in names.items() for n in range(count)}
+
+
+def leads_somewhere(link: str, start: Path) -> bool:
+    """Whether a file exists, and the heading after `#` in it. start: the page that has the link."""
+    name, _, heading = link.partition("#")
+    target = start.parent / name if name else start
+    return target.exists() and (not heading or heading in anchors(target))
+
+
 @pytest.mark.parametrize("path", MARKDOWN, ids=shown)
 def test_links_between_pages_work(path):
-    """Every linked file exists."""
-    dead = [target for target in LINK.findall(path.read_text()) if not (path.parent / target).exists()]
-
-    assert dead == []
+    """Every linked file and heading exists."""
+    assert [link for link in LINK.findall(path.read_text()) if not leads_somewhere(link, path)] == []
 
 
-def anchors(page: Path) -> set[str]:
-    """The headings of a page, in the form that links use."""
-    headings = re.findall(r"(?m)^#+ (.+)$", page.read_text())
-    return {re.sub(r"[^\w -]", "", heading.lower()).strip().replace(" ", "-") for heading in headings}
+def test_only_headings_are_anchors(tmp_path):
+    """A comment in a code block is none."""
+    page = tmp_path / "page.md"
+    page.write_text("# The `put`, again\n```sh\n# comment\n```\n## Limits\n## Limits\n")
+
+    assert anchors(page) == {"the-put-again", "limits", "limits-1"}
 
 
 def test_cited_pages_exist():
@@ -74,9 +92,7 @@ def test_cited_pages_exist():
         if path.suffix not in {".py", ".md", ".proto", ".toml"}:
             continue
         for citation in CITATION.findall(path.read_text()):
-            name, _, heading = citation.partition("#")
-            page = ROOT / name
-            if not page.exists() or (heading and heading not in anchors(page)):
+            if not leads_somewhere(citation, ROOT / "README.md"):
                 dead.add(f"{shown(path)}: {citation}")
 
     assert sorted(dead) == []

@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 from holdfast_cli.bench.pacing import GRACE_S, TIMER_S, DueOperation, Pace, Schedule
+from hypothesis import given
+from hypothesis import strategies as st
 
 
 class Clockwork:
@@ -154,3 +156,20 @@ def test_a_cancelled_caller_takes_no_operation(world: Clockwork) -> None:
     world.ring()
 
     assert waiting.result() == DueOperation(0.1, 0.1)
+
+
+def test_due_times_are_even_over_all_processes() -> None:
+    """Two processes that make 10/s together have due times every 100 ms."""
+    paces = [Pace(100.0, 5.0, share / 2) for share in range(2)]
+    due = sorted(pace.due(number) for pace in paces for number in range(3))
+
+    assert [round(at, 6) for at in due] == [100.0, 100.1, 100.2, 100.3, 100.4, 100.5]
+
+
+@given(st.floats(0.1, 1e5), st.integers(0, 10_000), st.sampled_from([0.0, 0.25, 0.5]))
+def test_due_operations_are_counted_exactly(rate: float, number: int, phase: float) -> None:
+    """Half an interval after the due time of operation n, n + 1 operations were due."""
+    pace = Pace(0.0, rate, phase)
+
+    assert pace.due_before(pace.due(number) + 0.5 / rate) == number + 1
+    assert pace.due_before(-1.0) == 0
