@@ -127,7 +127,7 @@ _HOME = {
 
 def __getattr__(name: str) -> object:
     if name == "__version__":
-        found = import_module(f"{__name__}._process.distribution").installed_version()
+        found = import_module(f"{__name__}._shared.distribution").installed_version()
     elif name in __all__:
         found = getattr(import_module(f"{__name__}.{_HOME.get(name, 'types')}"), name)
     else:
