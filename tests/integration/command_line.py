@@ -86,10 +86,14 @@ class Holdfast:
 
 
 def end(running: subprocess.Popen[str], number: signal.Signals = signal.SIGINT) -> Done:
-    """Sends a signal to a command started with `begin`, and waits until it ends."""
+    """Sends a signal to a command started with `begin`, and waits until it ends. Kills it if it does not."""
     if running.poll() is None:
         running.send_signal(number)
-    out, err = running.communicate(timeout=WITHIN_S)
+    try:
+        out, err = running.communicate(timeout=WITHIN_S)
+    except BaseException:  # also the timeout of the test
+        end_by_force(running)
+        raise
     return Done(running.returncode, out, err)
 
 

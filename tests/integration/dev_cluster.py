@@ -5,30 +5,23 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from holdfast_chaos.cluster import layout
+
 CLI = [sys.executable, "-m", "holdfast.cli"]
 START_WITHIN_S = 60
 STOP_WITHIN_S = 30
+HTTP_ABOVE = 100
 
 
-def free_base_port() -> int:
-    """A base port whose gRPC, HTTP and peer ports are free. Parallel test processes get different ones."""
-    for base in range(10_000 + os.getpid() % 100 * 50, 22_000, 200):
-        ports = [base + offset + i for offset in (0, 100, 10_000) for i in range(3)]
-        try:
-            for port in ports:
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        return base
-    raise AssertionError("no free ports")
+def free_base_port(nodes: int = 3) -> int:
+    """A --base-port with reserved ports for gRPC and HTTP of each node."""
+    return layout.free_base_port(above + node for above in (0, HTTP_ABOVE) for node in range(nodes))
 
 
 class Dev:
@@ -95,4 +88,7 @@ def dev(data: Path, base: int, *options: str, command: Sequence[str] = CLI) -> I
         finally:
             if process.poll() is None:
                 process.send_signal(signal.SIGTERM)
-                process.communicate(timeout=STOP_WITHIN_S)
+                try:
+                    process.communicate(timeout=STOP_WITHIN_S)
+                finally:
+                    process.kill()

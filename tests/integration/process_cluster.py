@@ -1,7 +1,8 @@
 """Runs real nodes as processes, with loopback ports and real directories, for integration tests and benches.
 
 Nothing is mocked: each node is `python -m holdfast_node` (for power loss, the same server on a disk
-that loses unsynced data). Signals only go to processes that this module started.
+that loses unsynced data). The chaos harness starts, probes and ends the processes. This module adds what
+tests need: blocking calls, and clusters without proxies.
 """
 
 from __future__ import annotations
@@ -11,10 +12,7 @@ import os
 import signal
 import ssl
 import subprocess
-import sys
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,23 +20,27 @@ from pathlib import Path
 import grpc
 import holdfast
 from holdfast.v1 import placement_pb2, placement_pb2_grpc
-from holdfast_chaos.cluster.layout import free_ports
+from holdfast_chaos.cluster import node_process
+from holdfast_chaos.cluster.cluster import FIRST_GROUP
+from holdfast_chaos.cluster.layout import NodeSpec, free_ports, initial_tables
+from holdfast_chaos.cluster.node_process import START_WITHIN_S
 
-START_WITHIN_S = 60.0
+ROOT = Path(__file__).parents[2]
 POLL_S = 0.01
-FIRST_GROUP = 2
+POLL_MAX_S = 0.05
 
 
 def eventually(reached: Callable[[], bool], what: str, within: float = START_WITHIN_S) -> None:
     """Waits until a condition in another process is true. Fails with its description."""
-    end = time.monotonic() + within
+    end, pause = time.monotonic() + within, POLL_S
     while not reached():
         assert time.monotonic() < end, f"within {within} s did not happen: {what}"
-        time.sleep(POLL_S)  # another process changes the condition, so it can only be polled
+        time.sleep(pause)  # another process changes the condition, so it can only be polled
+        pause = min(pause * 1.2, POLL_MAX_S)  # polls take CPU time from the process that is waited for
 
 
 class NodeProcess:
-    """One node."""
+    """One node. A test may change its addresses, flags and TLS files between two starts."""
 
     def __init__(
         self, cluster: ProcessCluster, number: int, config: Path, flags: tuple[str, ...] = ()
@@ -49,9 +51,10 @@ class NodeProcess:
         self.address = cluster.address(number)
         self.http = cluster.http(number)
         self.flags = flags or ("--config", str(config))
-        self.process: subprocess.Popen[bytes] | None = None
         self._cluster = cluster
         self.tls: holdfast.Tls | None = None  # with which the tests reach it
+        spec = NodeSpec(number, config.parent, proxy=0, port=0, http=0)
+        self._node = node_process.NodeProcess(spec, ("-m", cluster.module), {})
 
     def channel(self, tls: holdfast.Tls | None = None) -> grpc.Channel:
         tls = tls or self.tls
@@ -61,18 +64,12 @@ class NodeProcess:
         return grpc.secure_channel(self.address, grpc.ssl_channel_credentials(*files))
 
     def start(self, *, init: bool = False) -> None:
-        assert self.process is None or self.process.poll() is not None
-        log = (self.config.parent / "log").open("ab")
-        command = [sys.executable, "-m", self._cluster.module, *self.flags]
-        with log:
-            self.process = subprocess.Popen(
-                [*command, *(["--init"] if init else [])],
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                cwd=Path(__file__).parents[2],
-                env=self._cluster.environment,
-            )
+        self._node.environment = self._cluster.environment
+        self._node.start(init=init, flags=self.flags, cwd=ROOT)
+
+    @property
+    def process(self) -> subprocess.Popen[bytes] | None:
+        return self._node.process
 
     @property
     def pid(self) -> int:
@@ -80,7 +77,7 @@ class NodeProcess:
         return self.process.pid
 
     def is_running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        return self._node.is_running
 
     def signal(self, number: signal.Signals) -> None:
         assert self.process is not None
@@ -93,25 +90,17 @@ class NodeProcess:
 
     def kill(self) -> None:
         """Kills the process with kill -9 and waits for its end."""
-        if self.process is not None:
-            if self.process.poll() is None:
-                self.process.send_signal(signal.SIGKILL)
-            self.process.wait()
+        self._node.kill()
 
     def stop(self) -> int:
         """Stops the process with SIGTERM. Returns its exit status."""
-        assert self.process is not None
-        self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(timeout=20)
+        return self._node.stop(within_s=20)
 
     def is_ready(self) -> bool:
         """The answer of /readyz."""
         if not self.is_running():
             raise AssertionError(f"node {self.number} ended by itself:\n{self.log()}")
-        try:
-            return self.ask("/readyz")[0] == 200
-        except (urllib.error.URLError, OSError):
-            return False
+        return self._over_http().is_ready()
 
     def replicas(self, *, digests: bool = False) -> list[placement_pb2.ReplicaStatus]:
         return list(self._hosted(digests=digests).replicas)
@@ -132,18 +121,17 @@ class NodeProcess:
 
     def ask(self, path: str, token: str = "") -> tuple[int, str]:
         """Sends a GET to the node's HTTP port. Returns status and body."""
-        context = self.tls and ssl.create_default_context(cafile=self.tls.ca)
-        url = f"{'https' if self.tls else 'http'}://{self.http}{path}"
-        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
-        try:
-            with urllib.request.urlopen(request, timeout=5, context=context) as answer:
-                return answer.status, answer.read().decode()
-        except urllib.error.HTTPError as refusal:
-            with refusal:
-                return refusal.code, refusal.read().decode()
+        return self._over_http().ask(path, token=token)
+
+    def _over_http(self) -> node_process.NodeProcess:
+        """The harness's node, with the current HTTP address and CA."""
+        host, _, port = self.http.rpartition(":")
+        self._node.spec = self._node.spec._replace(host=host, http=int(port))
+        self._node.tls = self.tls and ssl.create_default_context(cafile=self.tls.ca)
+        return self._node
 
     def log(self) -> str:
-        return (self.config.parent / "log").read_text(errors="replace")[-4000:]
+        return self._node.log_tail()
 
 
 class ProcessCluster:
@@ -166,19 +154,14 @@ class ProcessCluster:
         self._count = nodes
         self._joined: dict[int, tuple[str, ...]] = {}
         self._digests: dict[tuple[int, int], str] = {}  # (group, index) -> the first reported digest
-        cuts = ", ".join(f'"{cut}"' for cut in splits)
-        table = "".join(
-            f'[[nodes]]\nid = {n}\naddress = "{self.address(n)}"\nhttp = "{self.http(n)}"\n\n'
-            for n in range(1, nodes + 1)
-        )
+        tables = initial_tables({n: (self.address(n), self.http(n)) for n in range(1, nodes + 1)}, splits)
         self.nodes: dict[int, NodeProcess] = {}
         for number in range(1, nodes + 1):
             place = home / f"node-{number}"
             place.mkdir(parents=True)
             config = place / "config.toml"
             config.write_text(
-                f'cluster_id = "test"\nnode = {number}\ndata_dir = "{place / "data"}"\n{extra}\n{table}'
-                f'[[namespaces]]\nname = "default"\nsplits = [{cuts}]\n'
+                f'cluster_id = "test"\nnode = {number}\ndata_dir = "{place / "data"}"\n{extra}\n{tables}'
             )
             self.nodes[number] = NodeProcess(self, number, config)
 
@@ -271,8 +254,6 @@ class ProcessCluster:
 
     def close(self) -> None:
         for node in self.nodes.values():
-            if node.process is not None and node.is_running():
-                node.process.send_signal(signal.SIGCONT)
             node.kill()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -110,6 +111,8 @@ def test_bad_text_is_refused(stubs, devices, text):
 
 def test_the_guides_work(cluster, stubs):
     """Their commands and their program. The schema then holds on every node."""
+    if not shutil.which("curl"):
+        pytest.skip("curl is not installed")
     text = "".join(
         (programs.ROOT / f"docs/guide/{name}.md").read_text() for name in ("devices", "small-devices")
     )

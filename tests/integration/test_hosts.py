@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
 from contextlib import suppress
@@ -60,6 +61,8 @@ def networks_of(pids):
 
 def test_a_killed_harness_leaves_nothing(tmp_path):
     """The machine's interfaces and names never change, and no process keeps a host's namespace."""
+    if not shutil.which("pgrep"):
+        pytest.skip("pgrep is not installed (Debian: procps)")
     before = socket.if_nameindex(), Path("/etc/hosts").read_text()
     words = [*COMMAND, "--hosts", "names", "--nodes", "1", "--out", str(tmp_path / "run")]
     with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as harness:

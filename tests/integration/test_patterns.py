@@ -21,13 +21,13 @@ from holdfast.patterns import (
     NamespaceEvictsError,
     StoreError,
 )
-from holdfast_chaos.cluster.layout import free_ports
 from holdfast_cli.app import root
 
 from examples.settings_service import postgres
 from examples.settings_service.__main__ import fill
 from examples.settings_service.service import Devices
 from tests.integration.chaos_runs import proofs_of_valid_run
+from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command
 
@@ -155,7 +155,7 @@ def test_warming_from_a_file_and_a_cluster(cluster, client, tmp_path):
 @pytest.mark.slow
 def test_the_example_spares_its_database(tmp_path):
     """And draws its plot."""
-    options = f"--devices 5 --rate 50 --seconds 4 --base-port {free_ports(3)[0]} --plot {tmp_path}/plot.png"
+    options = f"--devices 5 --rate 50 --seconds 4 --base-port {free_base_port()} --plot {tmp_path}/plot.png"
     out = subprocess.check_output(
         [sys.executable, "-m", "examples.settings_service", *options.split()], text=True
     )

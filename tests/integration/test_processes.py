@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import holdfast
 import pytest
-from holdfast_chaos.cluster.layout import free_ports
+from holdfast_chaos.cluster.layout import free_base_port
 from holdfast_node.config import ConfigError, processes
 
 from tests.integration.command_line import Holdfast
@@ -24,8 +24,8 @@ def is_open(port):
 
 def test_the_nodes_of_a_host_start_and_stop_together(tmp_path):
     """They keep their ids over a restart, and none outlives a parent that is killed."""
-    while (ports := free_ports(6)) != list(range(ports[0], ports[0] + 6)):
-        pass
+    base = free_base_port(range(6))
+    ports = range(base, base + 6)
     address, file = f"127.0.0.1:{ports[0]}", tmp_path / "node.toml"
     file.write_text(
         f'cluster_id = "test"\nnode = 1\nprocesses = 3\ndata_dir = "{tmp_path}/data"\n'

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from holdfast_chaos.cluster.layout import free_ports
 
+from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually
 
 STOP_WITHIN_S = 20
@@ -84,7 +85,7 @@ def test_every_command_can_be_stopped_as_process_1() -> None:
 
 def test_ctrl_c_while_a_cluster_starts_leaves_no_process(tmp_path: Path) -> None:
     """`holdfast dev` stops as after a complete start, and so do its nodes."""
-    base = next(port for port in free_ports(20) if port < 22_000)
+    base = free_base_port()
     command = [sys.executable, "-m", "holdfast.cli", "dev", "--data", str(tmp_path / "dev")]
     with subprocess.Popen(
         [*command, "--base-port", str(base)], stderr=subprocess.PIPE, text=True, start_new_session=True

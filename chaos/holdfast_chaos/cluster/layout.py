@@ -10,7 +10,8 @@ from __future__ import annotations
 import itertools
 import os
 import socket
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,6 +26,8 @@ PORTS: Final = 5_000
 DIRECT_ABOVE: Final = 5_000
 PEERS_ABOVE: Final = 10_000
 """The distance between a node's gRPC port and its port for peers, also below the kernels' range."""
+RESERVATIONS_MAX: Final = 100
+"""A process keeps its newest reservations, so that a long run does not use up all ports."""
 
 assert PORTS <= DIRECT_ABOVE <= PEERS_ABOVE - PORTS, "the three kinds of ports never collide"
 assert FIRST_PORT + PORTS + PEERS_ABOVE <= 32_768
@@ -98,22 +101,42 @@ class NodeSpec(NamedTuple):
 
 # Processes that run at the same time start at different ports.
 _candidates = itertools.count(os.getpid() * 40)
+_reservations: deque[int] = deque()
+
+
+def reserve(port: int) -> bool:
+    """Reserves a port of 127.0.0.1 with its other two ports. False: one is in use, or is reserved already.
+
+    A port is unbound until its node starts, and again while the node is down. The reservation keeps parallel
+    runs from taking it then. It is an abstract socket, which ends with the process and leaves no file.
+    """
+    with socket.socket(socket.AF_UNIX) as reservation:
+        try:
+            reservation.bind(f"\0holdfast-port-{port}")
+            for above in (PEERS_ABOVE, DIRECT_ABOVE, 0):
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port + above))
+        except OSError:
+            return False
+        _reservations.append(reservation.detach())
+    if len(_reservations) > RESERVATIONS_MAX:
+        os.close(_reservations.popleft())
+    return True
+
+
+def free_base_port(offsets: Iterable[int]) -> int:
+    """Reserves the ports at these distances above some port, and returns that port."""
+    wanted = sorted(offsets)
+    for _ in range(PORTS):
+        base = FIRST_PORT + next(_candidates) % PORTS
+        if base + wanted[-1] < FIRST_PORT + PORTS and all(reserve(base + offset) for offset in wanted):
+            return base
+    raise OSError(f"no ports are free from {FIRST_PORT} to {FIRST_PORT + PORTS - 1}: end some other runs")
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports of 127.0.0.1 whose other two ports are free too. Each call returns other ones."""
-    found: list[int] = []
-    while len(found) < count:
-        candidate = FIRST_PORT + next(_candidates) % PORTS
-        with socket.socket() as probe, socket.socket() as above, socket.socket() as direct:
-            try:
-                direct.bind(("127.0.0.1", candidate + DIRECT_ABOVE))
-                probe.bind(("127.0.0.1", candidate))
-                above.bind(("127.0.0.1", candidate + PEERS_ABOVE))
-                found.append(candidate)
-            except OSError:
-                pass
-    return found
+    """Reserves any free ports. Each call returns other ones."""
+    return [free_base_port([0]) for _ in range(count)]
 
 
 def node_specs(home: Path, count: int) -> tuple[NodeSpec, ...]:
@@ -126,15 +149,19 @@ def node_specs(home: Path, count: int) -> tuple[NodeSpec, ...]:
 
 def initial_config(spec: NodeSpec, everyone: Sequence[NodeSpec], splits: Sequence[str], settings: str) -> str:
     """The configuration of an initial node."""
+    addresses = {n.number: (n.public_address, n.public_http_address) for n in everyone}
+    tables = initial_tables(addresses, splits)
+    return f'cluster_id = "{CLUSTER_ID}"\nnode = {spec.number}\n{_own(spec)}{settings}\n{tables}'
+
+
+def initial_tables(addresses: Mapping[int, tuple[str, str]], splits: Sequence[str]) -> str:
+    """The part of the configuration that all initial nodes share. addresses: gRPC and HTTP, by node."""
+    nodes = "".join(
+        f'[[nodes]]\nid = {number}\naddress = "{address}"\nhttp = "{http}"\n\n'
+        for number, (address, http) in addresses.items()
+    )
     cuts = ", ".join(f'"{cut}"' for cut in splits)
-    table = "".join(
-        f'[[nodes]]\nid = {n.number}\naddress = "{n.public_address}"\nhttp = "{n.public_http_address}"\n\n'
-        for n in everyone
-    )
-    return (
-        f'cluster_id = "{CLUSTER_ID}"\nnode = {spec.number}\n{_own(spec)}{settings}\n{table}'
-        f'[[namespaces]]\nname = "default"\nsplits = [{cuts}]\n'
-    )
+    return f'{nodes}[[namespaces]]\nname = "default"\nsplits = [{cuts}]\n'
 
 
 def join_config(spec: NodeSpec, by: NodeSpec, settings: str) -> str:

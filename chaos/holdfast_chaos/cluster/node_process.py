@@ -13,9 +13,12 @@ import signal
 import ssl
 import subprocess
 import sys
+import threading
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
@@ -26,8 +29,9 @@ POLL_S: Final = 0.1
 """Each poll costs the node and the harness one or two ms, at times when both are busy."""
 START_WITHIN_S: Final = 60.0
 _BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
-"""Makes the kernel end the node when the harness ends, even if that is killed. The kernel watches the thread
-that started the node, so start nodes from the main thread."""
+"""Makes the kernel end the node when the harness ends, even if that is killed."""
+_STARTER: Final = ThreadPoolExecutor(1, "node-starter")
+"""Starts nodes for threads that may end early: the kernel watches the thread that started a node."""
 
 
 class NodeEndedError(Exception):
@@ -53,6 +57,7 @@ class NodeProcess:
         namespace: the network namespace of its host; None: that of the harness.
         release: the variables that select an earlier program; empty: that of this checkout.
         tls: for its HTTP port; None: plaintext.
+        process: the last process; None: it was never started.
     """
 
     def __init__(self, spec: NodeSpec, program: tuple[str, ...], environment: Mapping[str, str]) -> None:
@@ -67,67 +72,80 @@ class NodeProcess:
         self.tls: ssl.SSLContext | None = None
         self._program = program
         self.environment = {**os.environ, **environment}
-        self._process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | None = None
 
-    def start(self, *, init: bool = False, environment: Mapping[str, str] | None = None) -> None:
-        """Starts the process without waiting for it."""
+    def start(
+        self,
+        *,
+        init: bool = False,
+        environment: Mapping[str, str] | None = None,
+        flags: Sequence[str] = (),
+        cwd: Path | None = None,
+    ) -> None:
+        """Starts the process without waiting for it. flags: arguments in place of the configuration file."""
         assert not self.is_running, f"node {self.number} is already running"
-        command = [*_BOUND, sys.executable, *self._program, "--config", str(self.spec.config)]
-        with self.spec.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*launcher(self.namespace), *command, *(["--init"] if init else [])],
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                env={**self.environment, **self.release, **(environment or {})},
-                start_new_session=True,  # Ctrl-C reaches only the harness, which then ends its nodes
-            )
+        command = [*_BOUND, sys.executable, *self._program, *(flags or ("--config", str(self.spec.config)))]
+
+        def spawn() -> subprocess.Popen[bytes]:
+            with self.spec.log.open("ab") as log:
+                return subprocess.Popen(
+                    [*launcher(self.namespace), *command, *(["--init"] if init else [])],
+                    stdout=log,
+                    stderr=log,
+                    stdin=subprocess.DEVNULL,
+                    cwd=cwd,
+                    env={**self.environment, **self.release, **(environment or {})},
+                    start_new_session=True,  # Ctrl-C reaches only the harness, which then ends its nodes
+                )
+
+        is_main = threading.current_thread() is threading.main_thread()
+        self.process = spawn() if is_main else _STARTER.submit(spawn).result()
         self.is_paused = False
         self.starts += 1
 
     @property
     def pid(self) -> int:
         """The process id; 0: not running."""
-        return self._process.pid if self._process is not None and self.is_running else 0
+        return self.process.pid if self.process is not None and self.is_running else 0
 
     @property
     def is_running(self) -> bool:
         """Whether the process exists."""
-        return self._process is not None and self._process.poll() is None
+        return self.process is not None and self.process.poll() is None
 
     @property
     def status(self) -> int | None:
         """The exit status of the last process; -N: ended by signal N; None: it is running."""
-        return None if self._process is None else self._process.poll()
+        return None if self.process is None else self.process.poll()
 
     def kill(self) -> bool:
         """Sends SIGKILL and reaps the process. False: it was not running."""
-        if self._process is None or not self.is_running:
+        if self.process is None or not self.is_running:
             return False
-        self._process.send_signal(signal.SIGKILL)
-        self._process.wait()
+        self.process.send_signal(signal.SIGKILL)
+        self.process.wait()
         self.is_paused = False
         return True
 
     def stop(self, within_s: float = 10.0) -> int:
         """Sends SIGTERM and waits; returns the exit status. Raises TimeoutError."""
-        assert self._process is not None
-        self._process.send_signal(signal.SIGTERM)
+        assert self.process is not None
+        self.process.send_signal(signal.SIGTERM)
         try:
-            return self._process.wait(timeout=within_s)
+            return self.process.wait(timeout=within_s)
         except subprocess.TimeoutExpired:
             raise TimeoutError(f"node {self.number} did not end within {within_s:g} s") from None
 
     def pause(self) -> None:
         """Sends SIGSTOP."""
-        assert self._process is not None
-        self._process.send_signal(signal.SIGSTOP)
+        assert self.process is not None
+        self.process.send_signal(signal.SIGSTOP)
         self.is_paused = True
 
     def resume(self) -> None:
         """Sends SIGCONT."""
-        if self._process is not None and self.is_running:
-            self._process.send_signal(signal.SIGCONT)
+        if self.process is not None and self.is_running:
+            self.process.send_signal(signal.SIGCONT)
         self.is_paused = False
 
     def state(self) -> str:
@@ -142,14 +160,23 @@ class NodeProcess:
         """Asks /readyz; blocks. Raises NodeEndedError."""
         if not self.is_running:
             raise NodeEndedError(f"node {self.number} ended with status {self.status}:\n{self.log_tail()}")
-        url = f"{'https' if self.tls else 'http'}://{self.spec.http_address}/readyz"
+        try:
+            return self.ask("/readyz", within_s=2.0)[0] == HTTPStatus.OK
+        except OSError:
+            return False
+
+    def ask(self, path: str, *, token: str = "", within_s: float = 5.0) -> tuple[int, str]:
+        """Sends a GET to the HTTP port; blocks. Returns status and body. Raises OSError."""
+        url = f"{'https' if self.tls else 'http'}://{self.spec.http_address}{path}"
         direct = urllib.request.ProxyHandler({})
         opener = urllib.request.build_opener(direct, urllib.request.HTTPSHandler(context=self.tls))
+        opener.addheaders = [("Authorization", f"Bearer {token}")] if token else []
         try:
-            with opener.open(url, timeout=2) as answer:
-                return bool(answer.status == 200)
-        except (urllib.error.URLError, OSError):
-            return False
+            with opener.open(url, timeout=within_s) as answer:
+                return answer.status, answer.read().decode()
+        except urllib.error.HTTPError as refusal:
+            with refusal:
+                return refusal.code, refusal.read().decode()
 
     async def ready(self, within_s: float = START_WITHIN_S) -> None:
         """Waits until the node is ready."""

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 from holdfast_chaos.cluster.layout import (
     FIRST_PORT,
     PEERS_ABOVE,
     PORTS,
+    free_base_port,
     free_ports,
     initial_config,
     join_config,
     node_specs,
+    reserve,
 )
 from holdfast_node.config import load
 
@@ -26,13 +30,18 @@ def test_ports_are_distinct():
 
 def test_the_port_for_peers_is_free_too():
     """Both ports are unused, and below the range of client ports."""
-    last = free_ports(1)[0]
-    following = FIRST_PORT + (last + 1 - FIRST_PORT) % PORTS
-    with socket.create_server(("127.0.0.1", following + PEERS_ABOVE)):
-        found = free_ports(20)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        assert not reserve(taken.getsockname()[1] - PEERS_ABOVE)
 
-    assert following not in found
-    assert all(FIRST_PORT <= port < FIRST_PORT + PORTS <= 32_768 - PEERS_ABOVE for port in found)
+    assert all(FIRST_PORT <= port < FIRST_PORT + PORTS <= 32_768 - PEERS_ABOVE for port in free_ports(20))
+
+
+def test_another_process_does_not_get_a_reserved_port():
+    """Although nothing listens on it."""
+    base = free_base_port([0, 100])
+    script = f"from {reserve.__module__} import reserve; print(reserve({base}), reserve({base + 100}))"
+
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "False False\n"
 
 
 def test_a_node_listens_behind_its_proxy(tmp_path: Path) -> None:

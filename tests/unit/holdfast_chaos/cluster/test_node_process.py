@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -79,6 +80,21 @@ def test_waiting_for_a_node_that_ended_fails_with_its_output(node: NodeProcess) 
     node.start()
     with pytest.raises(NodeEndedError, match="ValueError"):
         asyncio.run(node.ready(within_s=10.0))
+
+
+def test_a_node_outlives_the_thread_that_started_it(node: NodeProcess) -> None:
+    """The thread ends after the node is ready, so the kernel has its order to end the node by then."""
+
+    def start() -> None:
+        node.start()
+        asyncio.run(node.ready())
+
+    thread = threading.Thread(target=start)
+    thread.start()
+    thread.join()
+    asyncio.run(eventually(lambda: not Path(f"/proc/self/task/{thread.native_id}").exists(), "it has ended"))
+
+    assert node.is_ready()
 
 
 @pytest.mark.skipif(shutil.which("setpriv") is None, reason="needs setpriv of util-linux")

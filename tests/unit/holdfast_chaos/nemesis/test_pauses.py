@@ -21,12 +21,12 @@ class Node(NodeProcess):
     def __init__(self) -> None:
         self.number = 1
         self.is_paused = False
-        self._process = subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"])
+        self.process = subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"])
 
     def end(self) -> None:
-        assert self._process is not None
-        self._process.kill()
-        self._process.wait()
+        assert self.process is not None
+        self.process.kill()
+        self.process.wait()
 
 
 @pytest.fixture
