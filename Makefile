@@ -5,27 +5,36 @@ SAFETY := $(foreach module,consensus/guard wal/wal consensus/reads/read_index co
 SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-leader,pause-follower,reshape \
   --time $(or $(CHAOS_SECONDS),90) --interval 2 --clients 3 --rate 150 --rate-min 20 $(if $(SEED),--seed $(SEED)) \
   $(if $(OUT),--out $(OUT)) $(ARGS)
+# Two workers for each core, because many tests wait for other processes. JOBS=0: no workers, as for --pdb.
+JOBS ?= $(shell $(PY) -c 'import os; print(min(16, 2 * len(os.sched_getaffinity(0))))')
+# The tests of a file share their cluster, so a file stays on one worker. tests/conftest.py orders the files.
+PYTEST = $(PY) -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
+# The tests start thousands of processes, and each would compile all that it imports.
+unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 
 help:    ## list the verbs
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile | expand -t 22
-setup: .venv/.ready ## create .venv and install the project with everything it needs
-run: setup ## start a 3-node cluster on this machine (state in ./.holdfast, Ctrl-C stops it)
+setup: .venv/.ready ## create .venv and install the project with everything the tests need
+run: .venv/.server ## start a 3-node cluster on this machine (state in ./.holdfast, Ctrl-C stops it)
 	@exec .venv/bin/holdfast dev --data ./.holdfast $(ARGS)
-test: setup ## every test: unit, property, simulation, integration with real processes
-	$(PY) -m pytest $(ARGS)
+test: setup ## every test, on all cores: unit, property, simulation, integration with real processes
+	$(PYTEST) $(ARGS)
+test-unit: setup ## the unit tests, on all cores: a minute
+	$(PYTEST) tests/unit $(ARGS)
 coverage: setup $(SAFETY) ## branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
-	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft
+	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
 	$(PY) -m coverage report
 	$(PY) -m coverage report --fail-under=100 $(SAFETY)
-check: setup lint types ## what must hold before a commit: lint, types, layers, stubs, protos, repository rules
-	$(PY) tests/repo/stubs.py
-	.ci/buf lint
-	$(PY) -m pytest tests/repo
+check: lint types lint-proto ## what must hold before a commit: lint, types, layers, protos, repository rules
+	$(PYTEST) tests/repo
 lint: setup ## ruff and the layers of ARCHITECTURE.md
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
 	.venv/bin/lint-imports --no-cache --no-logo
+lint-proto: setup ## buf, and whether the committed stubs are those of proto/
+	$(PY) tests/repo/stubs.py
+	.ci/buf lint
 types: setup ## mypy --strict
 	.venv/bin/mypy
 format: setup ## let ruff rewrite what it can
@@ -61,8 +70,12 @@ bench: setup ## measure beside etcd and Redis, about 15 min (needs Go), or BEFOR
 bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
 
+.venv/.server: pyproject.toml .ci/venv
+	@PYTHON="$(PYTHON)" .ci/venv server
+	@touch $@
 .venv/.ready: pyproject.toml .ci/venv
-	@PYTHON="$(PYTHON)" .ci/venv
+	@PYTHON="$(PYTHON)" .ci/venv dev
+	@touch .venv/.server $@
 
-.PHONY: help setup run test coverage check lint types format proto docs sim sim-planted chaos chaos-hosts chaos-upgrade \
-  bench bench-scale chaos-cache chaos-fleet example
+.PHONY: help setup run test test-unit coverage check lint lint-proto types format proto docs sim sim-planted chaos \
+  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet example

@@ -1,4 +1,6 @@
-"""What every test shares: Hypothesis profiles, and no contexts. Fixtures live beside the tests that use them.
+"""What every test shares: its environment, the order of files, and the rule for skips.
+
+Fixtures live beside the tests that use them.
 
 Property tests run without a per-example deadline, because a test asserts no times. HYPOTHESIS_PROFILE=deep
 runs twenty times the examples.
@@ -6,17 +8,63 @@ runs twenty times the examples.
 
 from __future__ import annotations
 
+import gc
 import os
+import re
+import signal
 
+import pytest
 from holdfast._process import fork_guard
 from hypothesis import HealthCheck, settings
 
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
 # Before any test uses gRPC without the SDK: gRPC's fork handlers crash some children, such as PostgreSQL's.
 fork_guard.start_grpc()
+# A shell ignores SIGINT in its background jobs. Children would inherit that, and no Ctrl-C would reach them.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 settings.register_profile(
     "default", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.register_profile("deep", parent=settings.get_profile("default"), max_examples=2000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--skip-only", metavar="REGEX", help="fail a test that is skipped for any other reason")
+
+
+def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
+    """Keeps bytes out of ids. They may hold a time or a random part, and all workers must see equal ids."""
+    return argname if isinstance(val, bytes) else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keeps the garbage collector from scanning all modules and tests again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Puts files with slow tests first, so that no worker starts one when the others are nearly done."""
+    slow = {item.path for item in items if item.get_closest_marker("slow")}
+    items.sort(key=lambda item: item.path not in slow)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item):
+    report = yield
+    allowed = item.config.getoption("--skip-only")
+    if allowed is not None and report.skipped and not hasattr(report, "wasxfail"):
+        _, _, reason = report.longrepr
+        if not re.search(allowed, reason):
+            report.outcome = "failed"
+            report.longrepr = f"{reason}\nThis run allows only skips that match {allowed!r}."
+    return report
