@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from holdfast._connect import connect
-    from holdfast._network.settings import Tls
-    from holdfast._protocol.arguments import Compare, Step
+    from holdfast._shared.network.settings import Tls
+    from holdfast._shared.protocol.arguments import Compare, Step
     from holdfast.blocking import BlockingClient, BlockingWatch, connect_blocking
     from holdfast.client import Client
     from holdfast.errors import (
@@ -118,16 +118,16 @@ _HOME = {
     "connect_blocking": "blocking",
     "Client": "client",
     "connect": "_connect",
-    "Compare": "_protocol.arguments",
-    "Step": "_protocol.arguments",
-    "Tls": "_network.settings",
+    "Compare": "_shared.protocol.arguments",
+    "Step": "_shared.protocol.arguments",
+    "Tls": "_shared.network.settings",
     "Watch": "watch",
 } | {name: "errors" for name in __all__ if name.endswith("Error") or name == "Reason"}
 
 
 def __getattr__(name: str) -> object:
     if name == "__version__":
-        found = import_module(f"{__name__}._process.distribution").installed_version()
+        found = import_module(f"{__name__}._shared.distribution").installed_version()
     elif name in __all__:
         found = getattr(import_module(f"{__name__}.{_HOME.get(name, 'types')}"), name)
     else:

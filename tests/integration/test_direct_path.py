@@ -16,13 +16,13 @@ from concurrent.futures import ThreadPoolExecutor
 import holdfast
 import pytest
 from holdfast._blocking.own_thread import OwnThread
-from holdfast._network.direct import OPENING, framed
-from holdfast._protocol import wire
+from holdfast._shared.network.direct import OPENING, framed
+from holdfast._shared.protocol import wire
 from holdfast.errors import ConditionFailedError, PermissionDeniedError, SomeFailedError, UnauthenticatedError
 from holdfast_chaos.cluster.layout import DIRECT_ABOVE
 from holdfast_node.network.direct_port import DirectPort
 
-from tests.bench import exposition
+from bench import exposition
 from tests.integration.process_cluster import eventually, running, verified
 from tests.integration.secured_cluster import command, secured
 from tests.one_node import config_of, one_node

@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # Top-level folder -> its import package.
 PACKAGES = {
     "client": "holdfast",
+    "cli": "holdfast_cli",
     "raft": "holdfast_raft",
     "cachenode": "holdfast_node",
     "chaos": "holdfast_chaos",
@@ -39,21 +40,21 @@ def _walk(top: Path) -> Iterator[Path]:
 
 @cache
 def package_files() -> tuple[Path, ...]:
-    """All Python files of the four packages, without stubs."""
+    """All Python files of the packages, without stubs."""
     found = (path for top, package in PACKAGES.items() for path in _walk(ROOT / top / package))
     return tuple(path for path in found if path.suffix == ".py" and not is_generated(path))
 
 
 @cache
 def scripts_of_tests() -> tuple[Path, ...]:
-    """All Python files under tests/."""
-    return tuple(path for path in _walk(ROOT / "tests") if path.suffix == ".py")
+    """All Python files under tests/ and bench/."""
+    return tuple(path for top in ("tests", "bench") for path in _walk(ROOT / top) if path.suffix == ".py")
 
 
 @cache
 def text_files() -> tuple[Path, ...]:
     """All text files that belong in a commit."""
-    tops = (*PACKAGES, "tests", "proto", "deploy", "docs", ".ci")
+    tops = (*PACKAGES, "tests", "bench", "proto", "deploy", "docs", ".ci")
     below = (path for top in tops if (ROOT / top).is_dir() for path in _walk(ROOT / top))
     # In a linked worktree, .git is a file.
     above = (path for path in sorted(ROOT.iterdir()) if path.is_file() and path.name != ".git")

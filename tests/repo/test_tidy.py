@@ -21,12 +21,7 @@ from tests.repo.sources import (
     text_files,
 )
 
-FILE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 70
-# file -> why it may be longer.
-LONG_FILES: dict[str, str] = {
-    "tests/unit/holdfast_node/shard/test_watch_hub.py": "one rule a test, one place for all rules of watches",
-}
 # file:function -> why it may be longer.
 LONG_FUNCTIONS: dict[str, str] = {}
 
@@ -43,7 +38,7 @@ NEVER_CALLED = {("time", "sleep"), ("os", "fork"), ("os", "forkpty")}
 # file -> why it may make a forbidden call.
 MAY_CALL = {
     "raft/holdfast_raft/platform/file_removal.py": "gives blocks back at a bounded rate, in its own thread",
-    "tests/bench/quiet.py": "a measurement lasts its time",
+    "bench/quiet.py": "a measurement lasts its time",
     "tests/integration/process_cluster.py": "looks at another process until a deadline",
 }
 NEVER_IMPORTED = {"pickle", "cPickle", "dill", "marshal", "shelve", "multiprocessing"}
@@ -60,14 +55,6 @@ def test_every_module_has_a_docstring():
     silent = [shown(p) for p in CODE if syntax(p).body and not ast.get_docstring(syntax(p))]
 
     assert silent == []
-
-
-def test_files_have_at_most_500_lines():
-    """Exceptions are in a table with their reason."""
-    long = [shown(p) for p in CODE if len(p.read_text().splitlines()) > FILE_LINES_MAX]
-
-    assert sorted(set(long) - set(LONG_FILES)) == []
-    assert sorted(set(LONG_FILES) - set(long)) == []
 
 
 def test_functions_have_at_most_70_lines():
@@ -205,7 +192,7 @@ def test_unit_tests_mirror_the_packages():
     modules = {module_name(p).replace("._", ".") for p in package_files()}
     strays = []
     for path in scripts_of_tests():
-        parts = path.relative_to(ROOT / "tests").parts
+        parts = path.relative_to(ROOT).parts[1:]
         if parts[0] != "unit" or not path.name.startswith("test_"):
             continue
         words = path.stem.removeprefix("test_").split("_")

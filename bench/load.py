@@ -1,0 +1,62 @@
+"""The work of one generator, passed as JSON in an argument."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+
+KEYS = 10_000
+VALUE_BYTES = 256
+STRIDE = 104_729
+"""Prime, so that a caller visits the whole key space. peerload's main.go has the same number."""
+CALLER_STRIDE = 7_919
+TIMEOUT_S = 5.0
+"""For each of our operations. An open loop counts a failure as a request that took this long."""
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """The work of one generator.
+
+    kind: put, lget, sget, batch (put_many of `batch` pairs), mixed (reads and writes); gateway: like
+        mixed, but sent by gateway.py instead of the SDK.
+    rate: requests per second of an open loop; 0: closed loop with `callers`.
+    first: number of the first caller, so that generators do not use the same keys at the same time.
+    """
+
+    kind: str
+    endpoints: str
+    callers: int = 1
+    first: int = 0
+    seconds: float = 3.0
+    warmup: float = 1.0
+    keys: int = KEYS
+    value_bytes: int = VALUE_BYTES
+    key_form: str = "device/{:012d}"
+    fill: bool = False
+    fill_from: int = 0
+    """Keys below this exist already."""
+    batch: int = 1
+    rate: float = 0.0
+    timeout_s: float = TIMEOUT_S
+    reads: float = 0.95
+    zipf: float = 0.0
+    hot: float = 0.0
+    """The share of all reads that go to one key."""
+    seed: int = 1
+    samples: str = ""
+
+    def text(self) -> str:
+        return json.dumps(asdict(self))
+
+    @staticmethod
+    def parsed(text: str) -> Load:
+        return Load(**json.loads(text))
+
+    def key(self, place: int) -> bytes:
+        return self.key_form.format(place).encode()
+
+
+def shares(total: int, parts: int) -> list[int]:
+    """Divides callers evenly among generators."""
+    return [total // parts + (1 if part < total % parts else 0) for part in range(parts)]

@@ -1,0 +1,472 @@
+"""Encodes operations and frames as protobuf, and decodes what nodes send. The only such place in the SDK.
+
+The encoders on the hot path (`operation`, `put`, `get`) write protobuf's wire format by hand: 0.9 us instead
+of 2.9 us for building messages. Invariant: the generated classes parse what they write as the intended
+message; the tests compare both.
+
+`operation` includes the tag and length of field 3 of StreamRequest, which repeats, so a frame is its
+operations joined together. The same arguments always give the same bytes, which a retry relies on.
+
+The messages are documented in proto/holdfast/v1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast._shared.protocol.shard_messages import shard_of
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
+from holdfast.shardmap import Shard, ShardMap
+from holdfast.token import ENTRIES_MAX, BadTokenError, Token, TokenEntry
+from holdfast.types import Event, EventKind, Item, Level, Outcome, StepResult, WatchPoint
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import placement_pb2, types_pb2
+from holdfast.v1.cache_pb2 import Operation as OperationMessage
+from holdfast.v1.cache_pb2 import Result, StreamRequest, StreamResponse, WatchResponse
+
+__all__ = ["OperationMessage", "Result", "StreamRequest", "StreamResponse", "WatchResponse"]
+
+STREAM = "/holdfast.v1.Cache/Stream"
+WATCH = "/holdfast.v1.Watch/Watch"
+GET_MAP = "/holdfast.v1.Placement/GetMap"
+LIST_NAMESPACES = "/holdfast.v1.Placement/ListNamespaces"
+# Name of the trailing metadata of a failed unary call. It holds a serialized holdfast.v1.Error.
+ERROR_METADATA = "holdfast-error-bin"
+
+# Tags of Operation.kind (types.proto numbers 8..15, length-delimited).
+TAG_GET, TAG_PUT, TAG_DELETE, TAG_CAS = b"\x42", b"\x4a", b"\x52", b"\x5a"
+TAG_INCREMENT, TAG_TOUCH, TAG_SCAN, TAG_TXN = b"\x62", b"\x6a", b"\x72", b"\x7a"
+
+Kind = bytes | tuple[bytes, int]
+"""What an operation does: Operation.kind, or value and ttl_ms of a put without conditions.
+
+Such a put is encoded when it is sent, because it may become a row of a PutMany.
+"""
+COLUMNS_LEVEL = 3
+"""The feature level of GetMany, PutMany and WatchProbe."""
+
+_LAST = [bytes((n,)) for n in range(128)]
+_FIRST = [bytes((n,)) for n in range(128, 256)]
+# The varints below 1 << 14. Joining bytes makes the table in a tenth of the time, at every import.
+_SHORT = (*_LAST, *(first + last for last in _LAST[1:] for first in _FIRST))
+
+
+def varint(number: int) -> bytes:
+    """Encodes a non-negative number in protobuf's base-128 format."""
+    if number < 1 << 14:
+        return _SHORT[number]
+    if number < 1 << 21:
+        return bytes((number & 127 | 128, number >> 7 & 127 | 128, number >> 14))
+    out = bytearray()
+    while number > 127:
+        out.append(number & 127 | 128)
+        number >>= 7
+    out.append(number)
+    return bytes(out)
+
+
+PING = StreamRequest(ping=True).SerializeToString()
+"""A frame without operations that asks the node for a pong."""
+GOODBYE = StreamResponse(goodbye=True).SerializeToString()
+
+# ---- operations --------------------------------------------------------------------
+
+
+def operation(sequence: int, key: bytes, not_after: bytes, kind: bytes) -> bytes:
+    """An entry of StreamRequest.operations. `not_after` comes from the function of that name; empty for
+    reads.
+    """
+    number = varint(sequence)
+    if key:
+        length = _SHORT[len(key)]
+        size = 2 + len(number) + len(length) + len(key) + len(not_after) + len(kind)
+        return b"".join((b"\x1a", varint(size), b"\x08", number, b"\x12", length, key, not_after, kind))
+    size = 1 + len(number) + len(not_after) + len(kind)
+    return b"".join((b"\x1a", varint(size), b"\x08", number, not_after, kind))
+
+
+def encoded(kind: Kind) -> bytes:
+    """Operation.kind."""
+    return kind if isinstance(kind, bytes) else unconditional_put(*kind)
+
+
+def size_of(kind: Kind) -> int:
+    """About how many bytes it takes in a frame."""
+    return len(kind if isinstance(kind, bytes) else kind[0])
+
+
+def get_many(keys: Sequence[bytes], get: bytes) -> bytes:
+    """Operation.get_many. get: Operation.get, which has the same number in GetMany."""
+    return _kind(b"\x82\x01", pb.GetMany(keys=keys).SerializeToString() + get)
+
+
+def put_many(
+    keys: Sequence[bytes], puts: Sequence[Kind], sequences: Sequence[int], not_afters: Sequence[int]
+) -> bytes:
+    """Operation.put_many."""
+    values, ttls = zip(*puts, strict=True)
+    body = pb.PutMany(
+        keys=keys,
+        values=values,
+        sequences=sequences,
+        not_after_ms=not_afters,
+        ttl_ms=ttls if any(ttls) else (),
+    )
+    return _kind(b"\x8a\x01", body.SerializeToString())
+
+
+def not_after(stamp_ms: int) -> bytes:
+    """The field Operation.not_after_ms."""
+    return b"\x18" + varint(stamp_ms)
+
+
+def _kind(tag: bytes, body: bytes) -> bytes:
+    return tag + varint(len(body)) + body
+
+
+def get(level: Level, bound_ms: int = 0, or_linearizable: bool = False) -> bytes:
+    """Operation.get."""
+    if level is Level.LINEARIZABLE:
+        return b"\x42\x00"
+    body = pb.Get(level=_level(level), bound_ms=bound_ms, or_linearizable=or_linearizable)
+    return _kind(TAG_GET, body.SerializeToString())
+
+
+def as_linearizable(kind: bytes) -> bytes:
+    """A get or scan at level SESSION, changed to LINEARIZABLE."""
+    message = OperationMessage.FromString(kind)
+    if message.HasField("scan"):
+        message.scan.level = types_pb2.LEVEL_LINEARIZABLE
+        return message.SerializeToString()
+    return b"\x42\x00"
+
+
+def only_reads(kind: Kind) -> bool:
+    """Whether the operation is a transaction with only get steps, so that it has no effect."""
+    message = OperationMessage.FromString(encoded(kind))
+    steps = (*message.txn.then, *message.txn.otherwise)
+    return message.HasField("txn") and all(step.HasField("get") for step in steps)
+
+
+def plain_put(value: bytes) -> bytes:
+    """Operation.put without time to live or condition."""
+    if not value:
+        return b"\x4a\x00"
+    size = varint(len(value))
+    return b"".join((b"\x4a", varint(1 + len(size) + len(value)), b"\x0a", size, value))
+
+
+def unconditional_put(value: bytes, ttl_ms: int) -> bytes:
+    """Operation.put without condition. ttl_ms 0: the key does not expire."""
+    return put(value, ttl_ms, None, False, False, False) if ttl_ms else plain_put(value)
+
+
+def put(
+    value: bytes,
+    ttl_ms: int,
+    if_revision: int | None,
+    if_absent: bool,
+    if_present: bool,
+    return_previous: bool,
+) -> bytes:
+    """Operation.put."""
+    body = pb.Put(
+        value=value,
+        ttl_ms=ttl_ms,
+        if_revision=if_revision,
+        if_absent=if_absent,
+        if_present=if_present,
+        return_previous=return_previous,
+    )
+    return _kind(TAG_PUT, body.SerializeToString())
+
+
+def delete(if_revision: int | None, return_previous: bool) -> bytes:
+    """Operation.delete of one key."""
+    body = pb.Delete(if_revision=if_revision, return_previous=return_previous)
+    return _kind(TAG_DELETE, body.SerializeToString())
+
+
+def delete_range(keys: KeyRange, paged: bool, places: KeyRange | None = None) -> bytes:
+    """Operation.delete of a range."""
+    return _kind(TAG_DELETE, pb.Delete(range=_range(keys, places), paged=paged).SerializeToString())
+
+
+def compare_and_set(revision: int, value: bytes, ttl_ms: int) -> bytes:
+    """Operation.compare_and_set."""
+    body = pb.CompareAndSet(revision=revision, value=value, ttl_ms=ttl_ms)
+    return _kind(TAG_CAS, body.SerializeToString())
+
+
+def increment(by: int, initial: int, minimum: int | None, maximum: int | None, ttl_ms: int) -> bytes:
+    """Operation.increment."""
+    body = pb.Increment(by=by, initial=initial, minimum=minimum, maximum=maximum, ttl_ms=ttl_ms)
+    return _kind(TAG_INCREMENT, body.SerializeToString())
+
+
+def touch(ttl_ms: int) -> bytes:
+    """Operation.touch."""
+    return _kind(TAG_TOUCH, pb.Touch(ttl_ms=ttl_ms).SerializeToString())
+
+
+def scan(
+    keys: KeyRange, limit: int, keys_only: bool, level: Level, bound_ms: int, or_linearizable: bool,
+    places: KeyRange | None = None,
+) -> bytes:  # fmt: skip
+    """Operation.scan."""
+    body = pb.Scan(
+        range=_range(keys, places),
+        limit=limit,
+        keys_only=keys_only,
+        level=_level(level),
+        bound_ms=bound_ms,
+        or_linearizable=or_linearizable,
+    )
+    return _kind(TAG_SCAN, body.SerializeToString())
+
+
+def txn(compares: Iterable[Compare], then: Iterable[Step], otherwise: Iterable[Step]) -> bytes:
+    """Operation.txn."""
+    body = pb.Txn(
+        compares=[_compare(compare) for compare in compares],
+        then=[_step(step) for step in then],
+        otherwise=[_step(step) for step in otherwise],
+    )
+    return _kind(TAG_TXN, body.SerializeToString())
+
+
+def _compare(compare: Compare) -> pb.Compare:
+    if compare.revision_is is not None:
+        return pb.Compare(key=compare.key, revision=compare.revision_is)
+    return pb.Compare(key=compare.key, exists=bool(compare.exists_is))
+
+
+def _step(step: Step) -> pb.TxnOperation:
+    message = pb.TxnOperation(key=step.key)
+    if step.kind == "get":
+        message.get.SetInParent()
+    elif step.kind == "put":
+        message.put.CopyFrom(
+            pb.Put(
+                value=step.value,
+                ttl_ms=step.ttl_ms,
+                if_revision=step.if_revision,
+                if_absent=step.if_absent,
+                if_present=step.if_present,
+                return_previous=step.return_previous,
+            )
+        )
+    elif step.kind == "delete":
+        message.delete.CopyFrom(pb.Delete(if_revision=step.if_revision, return_previous=step.return_previous))
+    elif step.kind == "increment":
+        message.increment.CopyFrom(
+            pb.Increment(
+                by=step.by,
+                initial=step.initial,
+                minimum=step.minimum,
+                maximum=step.maximum,
+                ttl_ms=step.ttl_ms,
+            )
+        )
+    else:
+        message.touch.CopyFrom(pb.Touch(ttl_ms=step.ttl_ms))
+    return message
+
+
+def _range(keys: KeyRange, places: KeyRange | None) -> pb.KeyRange:
+    """places: where the keys are, in a hashed namespace."""
+    message = pb.KeyRange(start=keys.start, end=keys.end)
+    if places is not None:
+        message.places.CopyFrom(pb.Places(start=places.start, end=places.end))
+    return message
+
+
+def _level(level: Level) -> types_pb2.Level.ValueType:
+    return types_pb2.Level.ValueType(level)
+
+
+def items(page: pb.ScanPage) -> tuple[Item, ...]:
+    """ScanPage.items."""
+    return tuple(Item(i.key, i.value, i.revision, i.ttl_ms) for i in page.items)
+
+
+def step_result(result: Result) -> StepResult:
+    """An entry of TxnResult.results."""
+    value = result.value if result.HasField("value") else None
+    return StepResult(result.revision, value, result.number, result.ttl_ms, result.deleted)
+
+
+# ---- frames --------------------------------------------------------------------------
+
+
+def hello(session: bytes, client: str) -> bytes:
+    """The first frame of a stream."""
+    return StreamRequest(hello=pb.Hello(session=session, client=client[:128])).SerializeToString()
+
+
+def frame(
+    namespace: str, operations: Sequence[bytes], token: bytes, answered_below: int, timeout_ms: int
+) -> bytes:
+    """A StreamRequest with operations encoded by `operation`. token: serialized, or empty."""
+    tail = b"\x28" + varint(answered_below) + b"\x30" + varint(timeout_ms)
+    if token:
+        tail += b"\x22" + varint(len(token)) + token
+    if namespace != DEFAULT_NAMESPACE:
+        name = namespace.encode()
+        tail += b"\x12" + varint(len(name)) + name
+    return b"".join((*operations, tail))
+
+
+# ---- answers ---------------------------------------------------------------------------
+
+
+def shard(message: types_pb2.Shard) -> Shard:
+    """An entry of the shard map. Raises ValueError if it has no replicas."""
+    if not message.replicas:
+        raise ValueError(f"shard {message.group} of namespace {message.namespace!r} has no replicas")
+    return shard_of(message)
+
+
+def shard_map(message: pb.ShardMap) -> ShardMap:
+    """The shard map. Raises ValueError if it has gaps or overlaps."""
+    return ShardMap(message.epoch, [shard(entry) for entry in message.shards])
+
+
+def get_map_request() -> bytes:
+    """Placement.GetMap for all namespaces."""
+    return placement_pb2.GetMapRequest().SerializeToString()
+
+
+def get_map_response(data: bytes) -> tuple[str, ShardMap]:
+    """Cluster id and map."""
+    message = placement_pb2.GetMapResponse.FromString(data)
+    return message.cluster_id, shard_map(message.map)
+
+
+def evictions(data: bytes) -> dict[str, bool]:
+    """From a ListNamespacesResponse: whether each namespace evicts keys."""
+    found = placement_pb2.ListNamespacesResponse.FromString(data).namespaces
+    return {each.name: each.eviction != each.EVICTION_NOEVICT for each in found}
+
+
+def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
+    """The exception for a node's error."""
+    try:
+        reason = Reason(message.reason)
+    except ValueError:  # from a newer node; the outcome is still valid
+        reason = Reason.INTERNAL
+    outcome: Outcome | None
+    if reason is Reason.PREVIOUS_NOT_KEPT:
+        outcome = None
+    elif message.outcome == types_pb2.OUTCOME_REFUSED:
+        outcome = Outcome.REFUSED
+    else:
+        outcome = Outcome.UNKNOWN
+    return error(
+        reason,
+        message.message,
+        outcome=outcome,
+        field=message.field,
+        retry_after_ms=message.retry_after_ms,
+        leader=message.leader,
+        # An entry without replicas is useless, but no reason to end the stream.
+        shards=tuple(shard(entry) for entry in message.shards if entry.replicas),
+        applied_index=message.applied_index,
+        oldest_revision=message.oldest_revision,
+        revision=revision or message.revision,
+    )
+
+
+# ---- tokens ------------------------------------------------------------------------------
+
+
+def token_entry(message: types_pb2.TokenEntry) -> TokenEntry:
+    """The token entry of an answer: what the session has seen by receiving it."""
+    return TokenEntry(message.start, message.end, message.group, message.index)
+
+
+def token_bytes(token: Token) -> bytes:
+    """Encodes a token as the Token of types.proto."""
+    return types_pb2.Token(
+        cluster_id=token.cluster_id,
+        incarnation=token.incarnation,
+        entries=[types_pb2.TokenEntry(start=s, end=e, group=g, index=i) for s, e, g, i in token.entries],
+    ).SerializeToString()
+
+
+def token_from_bytes(data: bytes) -> Token:
+    """Decodes the bytes of `token_bytes`. Raises BadTokenError."""
+    try:
+        message = types_pb2.Token.FromString(data)
+    except Exception as exc:  # the module of protobuf's DecodeError depends on the implementation
+        raise BadTokenError("these bytes are not a session token") from exc
+    if len(message.entries) > ENTRIES_MAX:
+        count = len(message.entries)
+        raise BadTokenError(f"a token can hold at most {ENTRIES_MAX} entries, this one has {count}")
+    return Token(message.cluster_id, map(token_entry, message.entries), message.incarnation)
+
+
+# ---- watches -----------------------------------------------------------------------------
+
+
+def watch_start(
+    watch: int,
+    namespace: str,
+    keys: KeyRange,
+    point: WatchPoint | None,
+    or_snapshot: bool,
+    with_previous: bool,
+    keys_only: bool,
+    places: KeyRange | None = None,
+) -> bytes:
+    """A WatchRequest that starts a watch. It allows the node to pack responses; see `watch_responses`."""
+    start = pb.WatchStart(
+        namespace=namespace,
+        range=_range(keys, places),
+        or_snapshot=or_snapshot,
+        with_previous=with_previous,
+        keys_only=keys_only,
+    )
+    if point is not None:
+        getattr(start, "from").CopyFrom(
+            pb.WatchPoint(
+                group=point.group,
+                revision=point.revision,
+                cluster_id=point.cluster_id,
+                incarnation=point.incarnation,
+            )
+        )
+    return pb.WatchRequest(watch=watch, start=start, packed=True).SerializeToString()
+
+
+def watch_cancel(watch: int) -> bytes:
+    """A WatchRequest that cancels a watch."""
+    return pb.WatchRequest(watch=watch, cancel=pb.WatchCancel()).SerializeToString()
+
+
+def watch_probe(number: int) -> bytes:
+    """A WatchRequest that asks how fresh the watches are."""
+    return pb.WatchRequest(probe=pb.WatchProbe(id=number)).SerializeToString()
+
+
+def watch_responses(data: bytes) -> tuple[WatchResponse, ...]:
+    """The responses that a node packed into one message, in order."""
+    first = WatchResponse.FromString(data)
+    return (first, *first.also)
+
+
+def watch_events(response: WatchResponse) -> list[Event]:
+    """The events of a response."""
+    return [
+        Event(
+            EventKind(event.kind),
+            event.key,
+            event.value if event.HasField("value") else None,
+            event.revision,
+            event.previous if event.HasField("previous") else None,
+            event.deadline_ms,
+        )
+        for event in response.events
+    ]
