@@ -324,9 +324,9 @@ def _exit_code_of_unknown() -> int:
 @contextmanager
 def serving(folder: Path, *options: str) -> Iterator[Any]:
     """Runs a cluster of up to two nodes and yields the document of `holdfast dev -o json`."""
-    from holdfast import cli as command_line  # a release has it under another name
+    import holdfast_cli  # its `__name__` differs in an old release
 
-    command = [sys.executable, "-m", command_line.__name__, "dev", *options, "-o", "json"]
+    command = [sys.executable, "-m", holdfast_cli.__name__, "dev", *options, "-o", "json"]
     command += ["--base-port", str(free_base_port(2)), "--data", str(folder)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
         assert running.stdout is not None

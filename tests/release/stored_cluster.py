@@ -104,13 +104,14 @@ def unpack(name: str, folder: Path) -> None:
 @contextmanager
 def on_stored_data(release: str, home: Path) -> Iterator[ProcessCluster]:
     """Nodes with the data of a release that are not yet started."""
-    unpack(release, home)
     if "services" in record_of(release):  # its nodes can all change their addresses at once
         with secured(home) as cluster:
+            unpack(release, home)
             yield cluster
         return
     with alone_on_the_ports():
         cluster = StoredCluster(home)
+        unpack(release, home)
         try:
             yield cluster
         finally:

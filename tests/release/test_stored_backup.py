@@ -64,5 +64,11 @@ def test_every_key_is_restored(cluster: ProcessCluster, record: Found) -> None:
 def test_rights_documents_and_cached_values_are_restored(cluster: ProcessCluster, record: Found) -> None:
     found = stored_services.find(cluster, record["saved"]["services"])
 
-    for what in ("access", "tokens", "schema", "devices", "syncs", "cached"):
+    for what in ("access", "tokens", "schema", "cached"):
         assert differences(record["services"][what], found[what], may_grow=what == "access") == {}
+    # A restore raises revisions, and with them the points.
+    for what, facts in (("devices", ("values", "delta", "created_ms")), ("syncs", ("patch", "full"))):
+        stored = {
+            name: {fact: each[fact] for fact in facts} for name, each in record["services"][what].items()
+        }
+        assert differences(stored, found[what], may_grow=True) == {}
