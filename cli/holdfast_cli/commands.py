@@ -34,7 +34,9 @@ from holdfast_cli.lazy import asyncio
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
-    from holdfast._connect import Connecting
+    from contextlib import AbstractAsyncContextManager
+
+    from holdfast.client import Client
 
     from holdfast_cli.context_file import Context
 
@@ -156,7 +158,7 @@ class Options:
     context is not used with endpoints from elsewhere: its namespace may not exist there.
     """
 
-    def __init__(self, connect: Callable[..., Connecting] | None = None) -> None:
+    def __init__(self, connect: Callable[..., AbstractAsyncContextManager[Client]] | None = None) -> None:
         self._connect = connect
         self.given: dict[str, Any] = {}  # field -> its value on the command line or in the environment
         self.typed: set[str] = set()  # the fields that were given on the command line
@@ -231,7 +233,7 @@ class Options:
         self._is_cluster_noted = True
 
     @property
-    def connect(self) -> Callable[..., Connecting]:
+    def connect(self) -> Callable[..., AbstractAsyncContextManager[Client]]:
         """Connects a client: `holdfast.connect`, unless a test has another."""
         return self._connect or holdfast.connect
 

@@ -115,7 +115,7 @@ def add(
 
     It is stored in ~/.config/holdfast/config.toml, or in the file that HOLDFAST_CONFIG names.
     """
-    from holdfast._connect import find_credentials, parse_endpoints  # loads gRPC
+    from holdfast._shared.network.endpoints import find_credentials, parse_endpoints  # loads gRPC
 
     tls = {field: _typed(options, f"tls_{field}") for field in Tls._fields}
     try:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from holdfast._connect import connect
+from holdfast import connect
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.bench.counts import Counts

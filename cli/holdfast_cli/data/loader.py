@@ -6,8 +6,7 @@ import asyncio
 from collections import Counter, deque
 from typing import Final
 
-from holdfast._bulk.many import run_all
-from holdfast._session.call import WRITE, Answer
+from holdfast._bulk.many import put_all
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, SomeFailedError
@@ -109,10 +108,7 @@ class Loader:
     async def _write(self, client: Client, rows: list[Row]) -> None:
         operations = [(row.key, (row.value, row.ttl_ms or 0)) for row in rows]
         try:
-            await run_all(
-                client._backend, client.namespace, operations, WRITE, client.timeout_s, _no_result,
-                extend_deadline=True,
-            )  # fmt: skip
+            await put_all(client._backend, client.namespace, operations, client.timeout_s)
             self.counts["loaded"] += len(rows)
             self._failed_in_turn = 0
         except SomeFailedError as problem:
@@ -138,7 +134,3 @@ class Loader:
             if self.counts[outcome]:
                 return code
         return 0
-
-
-def _no_result(_answer: Answer) -> None:
-    return None

@@ -21,10 +21,10 @@ from typing import Any, Self
 
 import grpc
 import grpc.aio
-from holdfast._connect import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.channel_pool import ChannelPool
 from holdfast._shared.network.channels import refusal_of
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
+from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome

@@ -7,10 +7,10 @@ So the connection stays alive, and completion can use it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from holdfast._connect import Connecting
 from holdfast._session.session import Session
 from holdfast.client import Client
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -21,13 +21,6 @@ from holdfast_cli.commands import Options
 T = TypeVar("T")
 
 
-class BorrowedClient(Client):
-    """A client for one command. Closing it leaves the connection open."""
-
-    async def aclose(self) -> None:
-        """The shell closes the connection."""
-
-
 class SharedConnection:
     """Connects to the shell's cluster when the first command needs it."""
 
@@ -35,30 +28,31 @@ class SharedConnection:
         self._options = options
         self._runner = asyncio.Runner()
         self._client: Client | None = None
+        self._opened = AsyncExitStack()
         self._connecting = asyncio.Lock()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine to its end. Ctrl-C cancels it and raises KeyboardInterrupt."""
         return self._runner.run(work)
 
-    def connect(self, endpoints: str, **settings: Any) -> Connecting:
+    def connect(self, endpoints: str, **settings: Any) -> AbstractAsyncContextManager[Client]:
         """Takes the place of `holdfast.connect`. Other endpoints or credentials get their own connection."""
         own = self._options.credentials
         credentials = {name: settings.pop(name, value) for name, value in own.items()}
         if endpoints != self._options.endpoints or credentials != own:
             return self._options.connect(endpoints, **settings, **credentials)
-        return Connecting(self._borrow(**settings))
+        return self._borrow(**settings)
 
+    @asynccontextmanager
     async def _borrow(
         self, *, namespace: str, level: Level, timeout_s: float, session: bytes | None = None, name: str = ""
-    ) -> Client:
+    ) -> AsyncIterator[Client]:
+        """A client for one command. It is never closed, because that would close the connection."""
         own = await self.client(timeout_s, name)
-        client = BorrowedClient(
-            own._backend, own._watches, namespace=namespace, level=level, timeout_s=timeout_s
-        )
+        client = Client(own._backend, own._watches, namespace=namespace, level=level, timeout_s=timeout_s)
         if session is not None:
             client.merge_token(session)
-        return client
+        yield client
 
     async def client(self, timeout_s: float, name: str = "holdfast shell") -> Client:
         """The open client. Connects again if it has lost all nodes. Raises HoldfastError if none answers."""
@@ -66,7 +60,7 @@ class SharedConnection:
             if self._client is not None and _is_lost(self._client):
                 await self._close()
             if self._client is None:
-                self._client = await self._options.connect(
+                connecting = self._options.connect(
                     self._options.endpoints,
                     namespace=DEFAULT_NAMESPACE,
                     level=Level.LINEARIZABLE,
@@ -75,12 +69,12 @@ class SharedConnection:
                     name=name,
                     **self._options.credentials,
                 )
+                self._client = await self._opened.enter_async_context(connecting)
             return self._client
 
     async def _close(self) -> None:
-        client, self._client = self._client, None
-        if client is not None:
-            await client.aclose()
+        self._client = None
+        await self._opened.aclose()
 
     def close(self) -> None:
         """Closes the connection and the event loop."""

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from holdfast.patterns._source import Threads
+from holdfast._shared.threads import Threads
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.files.rows import BadRow, Row

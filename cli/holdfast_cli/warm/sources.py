@@ -7,9 +7,9 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
+from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text_files import TextFileError
-from holdfast.patterns._values import LOADING
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client

@@ -12,9 +12,9 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
+from holdfast._shared.cached_values import jittered
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, InvalidError, UnknownOutcomeError
-from holdfast.patterns._values import jittered
 
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.data.state_files import read_state, write_state

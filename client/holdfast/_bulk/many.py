@@ -150,6 +150,13 @@ async def run_all(
     return _results(outcomes, has_effect=level == WRITE)
 
 
+async def put_all(
+    backend: Backend, namespace: str, writes: Sequence[tuple[bytes, Kind]], timeout_s: float
+) -> None:
+    """For `holdfast load`, whose rows are checked already and each have their own time to live."""
+    await run_all(backend, namespace, writes, WRITE, timeout_s, lambda _: None, extend_deadline=True)
+
+
 def _submit(
     backend: Backend, namespace: str, key: bytes, kind: Kind, level: int, left: float
 ) -> asyncio.Future[Answer]:

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from functools import partial
 from typing import Any, Final, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
+from holdfast._shared.cached_values import ABSENT, LOADING, jittered
 from holdfast._shared.protocol.argument_types import invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX
 from holdfast.client import Client
@@ -32,7 +33,7 @@ from holdfast.patterns._arguments import (
 from holdfast.patterns._errors import CircuitOpenError, InvalidationError, LoadError, StoreError, noted_on
 from holdfast.patterns._loads import CLAIM_MS, Filled, Loads, is_outage
 from holdfast.patterns._source import Source
-from holdfast.patterns._values import ABSENT, JSON, LOADING, Serializer, jittered, stored, value_of
+from holdfast.patterns._values import JSON, Serializer, stored, value_of
 from holdfast.types import Reading
 
 K = TypeVar("K", bound=Key)

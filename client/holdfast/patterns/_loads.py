@@ -15,12 +15,12 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, NamedTuple
 
+from holdfast._shared.cached_values import LOADING
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, ConditionFailedError, HoldfastError, Reason
 from holdfast.patterns._errors import LoadError, LoadTimeoutError
 from holdfast.patterns._leases import pauses, renew
 from holdfast.patterns._source import Source
-from holdfast.patterns._values import LOADING
 from holdfast.types import Level, Reading
 
 log = logging.getLogger("holdfast.patterns")

@@ -1,24 +1,16 @@
-"""How cached values are stored: as their serializer makes them, so that any client can read them.
-
-Values that begin with RESERVED are marks. A serialized value that begins so gets the mark ESCAPED.
-"""
+"""How cached values are stored: as their serializer makes them, so that any client can read them."""
 
 from __future__ import annotations
 
 import json
-import zlib
 from collections.abc import Callable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns._errors import BadValueError
 
 V = TypeVar("V")
-
-RESERVED: Final = b"\0holdfast:"
-LOADING: Final = RESERVED + b"loading"
-ABSENT: Final = RESERVED + b"absent"
-ESCAPED: Final = RESERVED + b"value:"
 
 
 class Serializer(NamedTuple, Generic[V]):
@@ -61,8 +53,3 @@ def stored(serializer: Serializer[V], value: V | None, key: bytes) -> bytes:
 def value_of(serializer: Serializer[V], data: bytes) -> V | None:
     """Raises what the serializer raises."""
     return None if data == ABSENT else serializer.loads(data.removeprefix(ESCAPED))
-
-
-def jittered(ttl_ms: int, key: bytes, jitter: float) -> int:
-    """It depends only on the key, so that a reader can tell a value's age from its time to live."""
-    return max(10, round(ttl_ms * (1 + jitter * (zlib.crc32(key) / 2**31 - 1))))

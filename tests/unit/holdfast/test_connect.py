@@ -6,7 +6,8 @@ import socket
 import holdfast
 import pytest
 from holdfast import InvalidError, Reason, RefusedError
-from holdfast._connect import find_endpoints, parse_endpoints
+from holdfast._connect import find_endpoints
+from holdfast._shared.network.endpoints import parse_endpoints
 from holdfast_cli.commands import DEFAULT_ENDPOINT
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster

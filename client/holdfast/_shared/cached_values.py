@@ -1,0 +1,19 @@
+"""What `holdfast.patterns` and `holdfast warm` must agree on: the marks in values, and times to live.
+
+Values that begin with RESERVED are marks. A serialized value with that beginning gets the mark ESCAPED.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+RESERVED: Final = b"\0holdfast:"
+LOADING: Final = RESERVED + b"loading"
+ABSENT: Final = RESERVED + b"absent"
+ESCAPED: Final = RESERVED + b"value:"
+
+
+def jittered(ttl_ms: int, key: bytes, jitter: float) -> int:
+    """It depends only on the key, so that a reader can tell a value's age from its time to live."""
+    return max(10, round(ttl_ms * (1 + jitter * (zlib.crc32(key) / 2**31 - 1))))

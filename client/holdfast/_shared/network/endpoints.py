@@ -1,0 +1,93 @@
+"""Checks what a caller gives to reach a cluster: its endpoints, the TLS files and the API token."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from holdfast._shared.network.api_token import ApiToken
+from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
+from holdfast._shared.network.settings import Tls, from_environment, token_from_environment
+from holdfast._shared.protocol.argument_types import invalid, text, wrong_type
+from holdfast.errors import InvalidTypeError, Reason, TlsError
+
+# A name, an IPv4 address, or an IPv6 address in brackets.
+_HOST: Final = re.compile(r"[^\s\x00-\x1f\x7f:/@?#\[\],]+|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]")
+_BARE_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F:.]+")
+_UNIX_BYTES_MAX: Final = len("unix:") + 107
+_TLS_SCHEMES: Final = ("https", "grpcs")
+# Address schemes that gRPC resolves itself.
+_RESOLVER: Final = re.compile(r"dns:(?://[^/]*/)?|ipv[46]:")
+
+
+def find_credentials(
+    tls: Tls | bool | None, endpoints: str | Iterable[str]
+) -> Callable[[], Credentials] | None:
+    """A function that returns the present credentials; None: no TLS. Raises InvalidError."""
+    written = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
+    is_demanded = any(f"{scheme}://" in written.lower() for scheme in _TLS_SCHEMES)
+    if tls is None:
+        tls = from_environment() or is_demanded
+    if tls is False:
+        if is_demanded:
+            raise invalid("tls", "is False, but an endpoint asks for TLS: write it as HOST:PORT")
+        return None
+    settings = Tls() if tls is True else tls
+    if not isinstance(settings, Tls):
+        raise wrong_type("tls", "holdfast.Tls(ca=..., cert=..., key=...), True or False", settings)
+    for field, value in settings._asdict().items():
+        if value is not None and not isinstance(value, str if field == "server_name" else str | os.PathLike):
+            message = f"tls.{field}: must be a name as str, not {type(value).__name__}"  # never shows a key
+            raise InvalidTypeError(Reason.INVALID, message, field=f"tls.{field}")
+    try:
+        return CredentialFiles(settings).reload
+    except CredentialsError as problem:
+        field = f"tls.{problem.field}"
+        raise TlsError(Reason.INVALID, f"{field}: {problem}", field=field) from None
+
+
+def find_token(given: str | os.PathLike[str] | None, *, has_tls: bool) -> ApiToken:
+    """The token to send. Raises InvalidError."""
+    if given is None:
+        given = token_from_environment() if has_tls else ""
+    if given and not has_tls:
+        raise invalid("api_token", "is only sent over TLS: give the CA file too")
+    return ApiToken(given)
+
+
+def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -> tuple[str, ...]:
+    """Parses one or more HOST:PORT, also written with http:// or https://. Raises InvalidError.
+
+    source: the argument or variable that has them, for the error.
+    """
+    if isinstance(endpoints, bytes | bytearray | memoryview) or not isinstance(endpoints, Iterable):
+        raise wrong_type(source, "HOST:PORT as str, or a list of them", endpoints)
+    given = [endpoints] if isinstance(endpoints, str) else [text(part, source) for part in endpoints]
+    parts = [part.strip() for several in given for part in several.split(",")]
+    addresses = tuple(_address(part, source) for part in parts if part)
+    if not addresses:
+        raise invalid(source, "give at least one HOST:PORT")
+    return addresses
+
+
+def _address(written: str, source: str) -> str:
+    """Converts one endpoint to the address that gRPC expects."""
+    if written.startswith("unix:"):  # the socket in a node's data directory
+        if len(os.fsencode(written)) > _UNIX_BYTES_MAX:
+            raise invalid(
+                source, "the path of the socket is too long: go to its folder and write unix:admin.sock"
+            )
+        return written
+    scheme, mark, rest = written.partition("://")
+    is_url = mark and scheme.lower() in {"http", "grpc", *_TLS_SCHEMES}
+    address = rest.removesuffix("/") if is_url else written
+    host, _, port = address.rpartition(":")
+    if not (host and port.isascii() and port.isdecimal() and 0 < int(port) < 1 << 16):
+        missing = f"; with the default port it is {address}:7400" if _HOST.fullmatch(address) else ""
+        raise invalid(source, f"{written!r} is not HOST:PORT{missing}")
+    if not _HOST.fullmatch(_RESOLVER.sub("", host)):
+        brackets = f"; write [{host}]:{port}" if _BARE_IPV6.fullmatch(host) else ""
+        raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
+    return address
