@@ -122,10 +122,10 @@ class Noun(ExamplesMixin, click.Group):
 
 
 def verb(group: click.Group, name: str, examples: str) -> Callable[[Callable[..., Any]], Verb]:
-    """Registers a function as a command of `group`. Its docstring is the help page."""
+    """Registers a function as a command. Its first argument is `Options`, its docstring the help page."""
 
     def register(function: Callable[..., Any]) -> Verb:
-        command = click.command(name, cls=Verb)(function)
+        command = click.command(name, cls=Verb)(click.pass_obj(function))
         command.examples = _check_examples(name, examples)
         group.add_command(command)
         return command

@@ -8,7 +8,7 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
-from holdfast_cli.commands import CommandError, verb
+from holdfast_cli.commands import CommandError, Options, verb
 
 EXAMPLES = """
 # bash: for this terminal only, or permanently
@@ -51,7 +51,7 @@ def register(root: click.Group) -> None:
 
 @click.argument("shell", type=click.Choice(list(INSTALL)))
 @click.pass_context
-def completion(ctx: click.Context, shell: str) -> None:
+def completion(ctx: click.Context, _options: Options, shell: str) -> None:
     """Prints the completion script for a shell.
 
     The first lines of the script explain how to install it.

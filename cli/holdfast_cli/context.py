@@ -107,7 +107,6 @@ def _note_environment(options: Options) -> None:
 @tls_options
 @click.option("--replace", is_flag=True, help="Replace the context of this name.")
 @output_option
-@click.pass_obj
 def add(
     options: Options, name: str, nodes: str, namespace: str | None, timeout: str | None, replace: bool
 ) -> None:
@@ -169,7 +168,6 @@ def _print(options: Options, name: str, text: str) -> None:
 
 
 @output_option
-@click.pass_obj
 def list_contexts(options: Options) -> None:
     """Lists all contexts. The one that commands use is marked."""
     known = context_file.read()
@@ -189,7 +187,6 @@ def list_contexts(options: Options) -> None:
 
 @click.argument("name", shell_complete=complete_context)
 @output_option
-@click.pass_obj
 def use(options: Options, name: str) -> None:
     """Uses a context in all commands that name no other cluster."""
     context_file.read().get(name)
@@ -200,7 +197,6 @@ def use(options: Options, name: str) -> None:
 
 @click.argument("name", required=False, shell_complete=complete_context)
 @output_option
-@click.pass_obj
 def show(options: Options, name: str | None) -> None:
     """Shows one context, by default the one that commands use."""
     known = context_file.read()
@@ -217,7 +213,6 @@ def show(options: Options, name: str | None) -> None:
 
 @click.argument("name", shell_complete=complete_context)
 @output_option
-@click.pass_obj
 def remove(options: Options, name: str) -> None:
     """Forgets a context. The cluster is not touched."""
     known = context_file.read()
@@ -237,7 +232,6 @@ def remove(options: Options, name: str) -> None:
 @click.argument("name", shell_complete=complete_context)
 @click.argument("new_name", callback=_new_name)
 @output_option
-@click.pass_obj
 def rename(options: Options, name: str, new_name: str) -> None:
     """Renames a context."""
     known = context_file.read()

@@ -6,21 +6,15 @@ Each converts text to a value, or fails with a sentence that shows the expected 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
 
 if TYPE_CHECKING:  # generic for type checkers only in newer clicks
-    FloatParameter = click.ParamType[float]
-    TtlParameter = click.ParamType[int | None]
-    IntParameter = click.ParamType[int]
-    IdsParameter = click.ParamType[tuple[int, ...]]
-    PairParameter = click.ParamType[tuple[str, str]]
-    BytesParameter = click.ParamType[bytes]
+    _ParamType = click.ParamType[Any]
 else:
-    FloatParameter = TtlParameter = IntParameter = IdsParameter = PairParameter = BytesParameter = (
-        click.ParamType
-    )
+    _ParamType = click.ParamType
 
 # The planner's policies, as they are typed. admin/plan.py maps them to the enum.
 POLICIES = ("split-by-size", "split-by-load", "merge", "balance", "replace", "drain")
@@ -93,137 +87,72 @@ def parse_ttl(text: str) -> int | None:
     return ttl_ms
 
 
-class Duration(FloatParameter):
-    """See `parse_duration`. The value has `per_second` units a second."""
+def _ttl_option(text: str) -> int | None:
+    if not text.strip():  # a shell variable that is not set must not make a key that stays forever
+        raise ValueError(f"it is empty; {_NEVER}")
+    return parse_ttl(text)
 
-    name = "duration"
 
-    def __init__(self, per_second: float) -> None:
-        self._per_second = per_second
+def _size(text: str) -> int:
+    """64KiB, 256 MB, 1.5GiB; a bare number is bytes. K, M, G and T are powers of 1024 in every spelling."""
+    found = _SIZE.match(text.strip())
+    if found is None:
+        raise ValueError(f"{text!r} is not a size such as 64KiB, 256 MB, 1.5GiB")
+    number, unit = found.groups()
+    scale = 1024 ** _POWERS.get((unit or "").lower(), 0)
+    if scale == 1 and "." in number:
+        raise ValueError(f"{text!r} is not a whole number of bytes; add a unit, such as {number}GiB")
+    size: int = round(float(number) * scale) if "." in number else int(number) * scale
+    if not 0 < size < 1 << 63:
+        raise ValueError(f"{text!r} is not a size: it must be more than 0 bytes and below 8 EiB")
+    return size
+
+
+def _node_ids(text: str) -> tuple[int, ...]:
+    try:
+        ids = tuple(int(part) for part in text.split(","))
+    except ValueError:
+        raise ValueError(f"{text!r} is not a list of node ids such as 1,2,4") from None
+    if len(set(ids)) < len(ids) or min(ids) < 1:
+        raise ValueError(f"{text!r}: node ids are 1 or more, without repetition")
+    return ids
+
+
+def _label(text: str) -> tuple[str, str]:
+    name, equals, content = text.partition("=")
+    if not name or not equals:
+        raise ValueError(f"{text!r} is not a label such as disk=ssd")
+    return name, content
+
+
+def _hash_bound(text: str) -> bytes:
+    """8, 80c0, 8000000000000000: a 64-bit hash in hex. Trailing zeros may be left out."""
+    if not _HASH.match(text):
+        raise ValueError(f"{text!r} is not 1 to 16 hex digits such as 80 or c000")
+    return bytes.fromhex(text if len(text) % 2 == 0 else text + "0")
+
+
+class Parsed(_ParamType):
+    """A type for click. name: for help pages. parse: converts text, or raises ValueError."""
+
+    def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
+        self.name = name
+        self.parse = parse
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Called by click."""
-        if not isinstance(value, str):
-            return value
+        """Called by click, also with defaults, which are values already."""
         try:
-            return self.parse(value)
-        except ValueError as problem:
-            self.fail(str(problem), param, ctx)
-
-    def parse(self, text: str) -> float:
-        """Converts text to units. Raises ValueError."""
-        return round(parse_duration(text) * self._per_second / 1000, 6)
-
-
-class Milliseconds(Duration):
-    """A duration in whole milliseconds."""
-
-    def __init__(self) -> None:
-        super().__init__(1000.0)
-
-    def parse(self, text: str) -> int:
-        """Converts text to milliseconds. Raises ValueError."""
-        return round(super().parse(text))
-
-
-class TimeToLive(TtlParameter):
-    """A time to live in ms, or `never`, which has the value None like a ttl that is left out."""
-
-    name = "duration"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int | None:
-        """Called by click."""
-        if not isinstance(value, str):
-            return value  # type: ignore[no-any-return]
-        if not value.strip():  # a shell variable that is not set must not make a key that stays forever
-            self.fail(f"it is empty; {_NEVER}", param, ctx)
-        try:
-            return parse_ttl(value)
+            return self.parse(value) if isinstance(value, str) else value
         except ValueError as problem:
             self.fail(str(problem), param, ctx)
 
 
-class ByteSize(IntParameter):
-    """64KiB, 256 MB, 1.5GiB; a bare number is bytes. K, M, G and T are powers of 1024 in every spelling."""
-
-    name = "size"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Called by click."""
-        if isinstance(value, int):
-            return value
-        found = _SIZE.match(value.strip())
-        if found is None:
-            self.fail(f"{value!r} is not a size such as 64KiB, 256 MB, 1.5GiB", param, ctx)
-        number, unit = found.groups()
-        scale = 1024 ** _POWERS.get((unit or "").lower(), 0)
-        if scale == 1 and "." in number:
-            self.fail(
-                f"{value!r} is not a whole number of bytes; add a unit, such as {number}GiB", param, ctx
-            )
-        size: int = round(float(number) * scale) if "." in number else int(number) * scale
-        if not 0 < size < 1 << 63:
-            self.fail(f"{value!r} is not a size: it must be more than 0 bytes and below 8 EiB", param, ctx)
-        return size
-
-
-class NodeIds(IdsParameter):
-    """1,2,4: node ids without repetition."""
-
-    name = "ids"
-
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> tuple[int, ...]:
-        """Called by click."""
-        if isinstance(value, tuple):
-            return value
-        try:
-            ids = tuple(int(part) for part in value.split(","))
-        except ValueError:
-            self.fail(f"{value!r} is not a list of node ids such as 1,2,4", param, ctx)
-        if len(set(ids)) < len(ids) or min(ids) < 1:
-            self.fail(f"{value!r}: node ids are 1 or more, without repetition", param, ctx)
-        return ids
-
-
-class Label(PairParameter):
-    """NAME=VALUE."""
-
-    name = "name=value"
-
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> tuple[str, str]:
-        """Called by click."""
-        if isinstance(value, tuple):
-            return value
-        name, equals, content = value.partition("=")
-        if not name or not equals:
-            self.fail(f"{value!r} is not a label such as disk=ssd", param, ctx)
-        return name, content
-
-
-class HashBound(BytesParameter):
-    """8, 80c0, 8000000000000000: a 64-bit hash in hex. Trailing zeros may be left out."""
-
-    name = "hex"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> bytes:
-        """Called by click."""
-        if isinstance(value, bytes):
-            return value
-        if not _HASH.match(value):
-            self.fail(f"{value!r} is not 1 to 16 hex digits such as 80 or c000", param, ctx)
-        return bytes.fromhex(value if len(value) % 2 == 0 else value + "0")
-
-
-SECONDS = Duration(1.0)
-MILLISECONDS = Milliseconds()
-TTL_MS = TimeToLive()
-BYTES = ByteSize()
-HASH_BOUND = HashBound()
-NODE_IDS = NodeIds()
-LABEL = Label()
+SECONDS = Parsed("duration", lambda text: round(parse_duration(text) / 1000, 6))
+MILLISECONDS = Parsed("duration", lambda text: round(round(parse_duration(text), 6)))
+TTL_MS = Parsed("duration", _ttl_option)
+BYTES = Parsed("size", _size)
+HASH_BOUND = Parsed("hex", _hash_bound)
+NODE_IDS = Parsed("ids", _node_ids)
+LABEL = Parsed("name=value", _label)
 # Ids of groups, nodes and plans start at 1.
 ID = click.IntRange(min=1)

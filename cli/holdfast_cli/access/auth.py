@@ -33,7 +33,6 @@ def register(root: click.Group) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def enable(options: Options) -> None:
     """Turns rights on, and prints a token of the user admin.
 
@@ -44,14 +43,12 @@ def enable(options: Options) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def disable(options: Options) -> None:
     """Turns rights off. Users, roles and tokens are kept."""
     change(options, "DisableAccess", "rights are off: every client may do everything")
 
 
 @cluster_options
-@click.pass_obj
 def status(options: Options) -> None:
     """Shows whether rights are on, which nodes lack a change, and the settings of namespaces."""
     found = ask(options, "GetAccess")
@@ -64,7 +61,6 @@ def status(options: Options) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def whoami(options: Options) -> None:
     """Shows as which user the cluster knows you, and your rights."""
     found = ask(options, "WhoAmI")
@@ -87,7 +83,6 @@ def whoami(options: Options) -> None:
     help="A node refuses the namespace when it has not heard the placement leader for so long.",
 )  # fmt: skip
 @cluster_options
-@click.pass_obj
 def namespace(
     options: Options, name: str, audit_writes: bool | None, authors: bool | None, refuse_after: str | None
 ) -> None:

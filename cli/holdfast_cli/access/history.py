@@ -28,7 +28,6 @@ def register(root: click.Group) -> None:
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, help="Number of changes. Default: 20.")
 @namespace_option
 @cluster_options
-@click.pass_obj
 def history(options: Options, key: str, limit: int, namespace: str) -> None:
     """Shows who changed a key, when, and from what to what.
 

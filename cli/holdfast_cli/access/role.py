@@ -63,7 +63,6 @@ def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) ->
 
 @click.argument("name")
 @cluster_options
-@click.pass_obj
 def create(options: Options, name: str) -> None:
     """Creates a role. The roles admin, monitor and backup are built in."""
     change(
@@ -76,7 +75,6 @@ def create(options: Options, name: str) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def list_roles(options: Options) -> None:
     """Lists all roles with their rights."""
     _print(options, ask(options, "ListRoles")["roles"])
@@ -84,14 +82,12 @@ def list_roles(options: Options) -> None:
 
 @click.argument("name")
 @cluster_options
-@click.pass_obj
 def show(options: Options, name: str) -> None:
     """Shows the rights of one role."""
     _print(options, ask(options, "ListRoles", name=name or " ")["roles"][0])
 
 
 @_right_options
-@click.pass_obj
 def grant(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
     """Gives a role rights.
 
@@ -105,7 +101,6 @@ def grant(options: Options, name: str, permissions: tuple[str, ...], where: str,
 
 
 @_right_options
-@click.pass_obj
 def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
     """Takes rights from a role, exactly as they were granted."""
     change(
@@ -115,7 +110,6 @@ def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str
 
 @click.argument("name")
 @cluster_options
-@click.pass_obj
 def delete(options: Options, name: str) -> None:
     """Deletes a role that no user has."""
     change(options, "DeleteRole", f"role {name} is deleted", name=name)

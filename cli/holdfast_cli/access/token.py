@@ -44,7 +44,6 @@ def _id(text: str) -> str:
 @click.option("--ttl", metavar="DURATION|never", default="90d", help="When it expires. Default: 90d.")
 @click.option("--description", default="", help="What it is for.")
 @cluster_options
-@click.pass_obj
 def create(options: Options, user: str, ttl: str, description: str) -> None:
     """Creates a token with the rights of a user, and prints it once."""
     ttl_ms = 0 if ttl == "never" else MILLISECONDS.convert(ttl, None, None)
@@ -60,7 +59,6 @@ def create(options: Options, user: str, ttl: str, description: str) -> None:
 
 @click.option("--user", help="Only those of this user.")
 @cluster_options
-@click.pass_obj
 def list_tokens(options: Options, user: str | None) -> None:
     """Lists tokens, without their secrets."""
     _print(
@@ -70,7 +68,6 @@ def list_tokens(options: Options, user: str | None) -> None:
 
 @click.argument("token_id", metavar="ID")
 @cluster_options
-@click.pass_obj
 def show(options: Options, token_id: str) -> None:
     """Shows one token, without its secret."""
     _print(options, ask(options, "ListTokens", id=_id(token_id))["tokens"][0])
@@ -80,7 +77,6 @@ def _register_revoke(group: click.Group, name: str) -> None:
     @verb(group, name, f"# End a token\n$ holdfast token {name} 3f9c2a7b10d4e865")
     @click.argument("token_id", metavar="ID")
     @cluster_options
-    @click.pass_obj
     def revoke(options: Options, token_id: str) -> None:
         """Ends a token, also on open connections. revoke and delete do the same."""
         change(options, "RevokeToken", f"token {_id(token_id)} is revoked", id=_id(token_id))

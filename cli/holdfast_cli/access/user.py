@@ -37,7 +37,6 @@ def _print(options: Options, found: Fields | list[Fields]) -> None:
 @click.argument("name")
 @click.option("--role", "roles", multiple=True, help="A role of the user. May be repeated.")
 @cluster_options
-@click.pass_obj
 def create(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Creates a user.
 
@@ -47,7 +46,6 @@ def create(options: Options, name: str, roles: tuple[str, ...]) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def list_users(options: Options) -> None:
     """Lists all users."""
     _print(options, ask(options, "ListUsers")["users"])
@@ -55,7 +53,6 @@ def list_users(options: Options) -> None:
 
 @click.argument("name")
 @cluster_options
-@click.pass_obj
 def show(options: Options, name: str) -> None:
     """Shows one user."""
     _print(options, ask(options, "ListUsers", name=name or " ")["users"][0])
@@ -64,7 +61,6 @@ def show(options: Options, name: str) -> None:
 @click.argument("name")
 @click.argument("roles", nargs=-1, required=True)
 @cluster_options
-@click.pass_obj
 def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Gives a user roles."""
     change(options, "SetUser", f"user {name} has {', '.join(roles)}", name=name, grant=roles)
@@ -73,7 +69,6 @@ def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
 @click.argument("name")
 @click.argument("roles", nargs=-1, required=True)
 @cluster_options
-@click.pass_obj
 def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Takes roles from a user, also on its open connections."""
     change(options, "SetUser", f"user {name} no longer has {', '.join(roles)}", name=name, revoke=roles)
@@ -81,7 +76,6 @@ def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
 
 @click.argument("name")
 @cluster_options
-@click.pass_obj
 def delete(options: Options, name: str) -> None:
     """Deletes a user and revokes its tokens."""
     other = change(options, "DeleteUser", f"user {name} and its tokens are deleted", name=name)[

@@ -69,7 +69,6 @@ def register(root: click.Group) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def status(options: Options) -> None:
     """Shows nodes, shards and running plans.
 
@@ -157,7 +156,6 @@ async def _running_plans(placement: PlacementClient) -> RunningPlans:
 
 
 @cluster_options
-@click.pass_obj
 @click.pass_context
 def health(ctx: click.Context, options: Options) -> None:
     """Checks that all nodes are up and all shards have a leader.

@@ -114,7 +114,6 @@ async def _check(placement: PlacementClient, wait_s: float) -> Result:
     " need to read their data is not limited. Default: 10s.",
 )  # fmt: skip
 @cluster_options
-@click.pass_obj
 @click.pass_context
 def check(ctx: click.Context, options: Options, wait_s: float) -> None:
     """Checks everything, including that replicas are identical.

@@ -30,7 +30,6 @@ def register(group: click.Group) -> None:
 
 @click.option("--finalize", is_flag=True, help="Activate the next feature level. This cannot be undone.")
 @cluster_options
-@click.pass_obj
 def cluster_upgrade(options: Options, finalize: bool) -> None:
     """Shows the progress of an upgrade, or finalizes it.
 

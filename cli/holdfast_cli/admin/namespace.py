@@ -113,7 +113,6 @@ def _policy_text(namespace: Namespace) -> str:
 
 
 @cluster_options
-@click.pass_obj
 def list_namespaces(options: Options) -> None:
     """Lists all namespaces with their policies and sizes."""
     found = _namespaces(options)
@@ -136,7 +135,6 @@ def _content_texts(namespace: Namespace) -> tuple[str | None, str | None]:
 
 @click.argument("name")
 @cluster_options
-@click.pass_obj
 def show(options: Options, name: str) -> None:
     """Shows one namespace with its policy and size."""
     known = _namespaces(options)
@@ -200,7 +198,6 @@ BUDGET = click.option(
 )
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def create(
     options: Options,
     /,
@@ -248,7 +245,6 @@ def create(
 )
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bool, **policy: Any) -> None:
     """Changes the policy of a namespace.
 
@@ -264,7 +260,6 @@ def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bo
 @click.option("--confirm", metavar="NAME", help="Repeat the name. Without it, a terminal asks for it.")
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> None:
     """Deletes a namespace and all its keys.
 

@@ -62,7 +62,6 @@ def register(root: click.Group) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def list_nodes(options: Options) -> None:
     """Lists all nodes.
 
@@ -102,7 +101,6 @@ def _scheduling_text(node: Node) -> str:
 
 @click.argument("node", type=int)
 @cluster_options
-@click.pass_obj
 def show(options: Options, node: int) -> None:
     """Shows a node and its replicas.
 

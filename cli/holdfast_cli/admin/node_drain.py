@@ -103,7 +103,6 @@ def wait_until_drained(options: Options, node: int) -> DrainState:
 @wait_option(default=False)
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def drain(options: Options, node: int, wait: bool, dry_run: bool) -> None:
     """Moves all replicas off a node.
 

@@ -36,7 +36,6 @@ def register(group: click.Group) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @dry_run_option
 @output_option
-@click.pass_obj
 def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
     """Renames the data directory of a stopped node.
 

@@ -87,7 +87,6 @@ def _change(options: Options, method: str, text: str, *, next_step: str = NEXT_S
 @click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def add(
     options: Options,
     address: str,
@@ -129,7 +128,6 @@ def add(
 @click.option("--drop-label", "drop_labels", multiple=True, metavar="NAME", help="Remove a label.")
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def set_node(
     options: Options, node: int, weight: int | None, zone: str | None, labels: tuple[tuple[str, str], ...],
     drop_labels: tuple[str, ...], dry_run: bool,
@@ -160,7 +158,6 @@ def set_node(
 )  # fmt: skip
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
     """Keeps the planner away from a node for a while.
 
@@ -177,7 +174,6 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
 @click.argument("node", type=ID)
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def uncordon(options: Options, node: int, dry_run: bool) -> None:
     """Ends a cordon or a drain: the node gets replicas again."""
     text = f"node {node} gets replicas again"
@@ -187,7 +183,6 @@ def uncordon(options: Options, node: int, dry_run: bool) -> None:
 @click.argument("node", type=ID)
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def remove(options: Options, node: int, dry_run: bool) -> None:
     """Removes a node from the cluster for good.
 

@@ -70,7 +70,6 @@ def register(root: click.Group) -> None:
 
 
 @cluster_options
-@click.pass_obj
 def list_plans(options: Options) -> None:
     """Lists the running plans."""
     answer = request(options, "ListPlans").plans
@@ -84,7 +83,6 @@ def list_plans(options: Options) -> None:
     "--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum number of plans."
 )
 @cluster_options
-@click.pass_obj
 def history(options: Options, limit: int) -> None:
     """Lists plans that ended, the newest first."""
     # The answer starts with the running plans: ask for some more.
@@ -95,7 +93,6 @@ def history(options: Options, limit: int) -> None:
 @click.argument("plan", type=ID)
 @wait_option(default=False)
 @cluster_options
-@click.pass_obj
 def show(options: Options, plan: int, wait: bool) -> None:
     """Shows a plan: its shards, its reason, its progress."""
     found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
@@ -110,7 +107,6 @@ def show(options: Options, plan: int, wait: bool) -> None:
 @wait_option()
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
     """Cancels a running plan.
 

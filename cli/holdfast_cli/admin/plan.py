@@ -109,7 +109,6 @@ def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> No
 @policies_arguments
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
     """Pauses policies of the planner.
 
@@ -122,7 +121,6 @@ def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: boo
 @policies_arguments
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def resume(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
     """Resumes paused policies of the planner.
 
@@ -151,7 +149,6 @@ PERCENT = click.IntRange(1, 100)
 )
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
     """Shows or sets the limits of the planner.
 
@@ -192,7 +189,6 @@ def _action_text(proposal: Proposal) -> str:
 
 
 @cluster_options
-@click.pass_obj
 def explain(options: Options) -> None:
     """Shows what the planner would do now, and why.
 

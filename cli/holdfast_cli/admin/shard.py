@@ -71,7 +71,6 @@ def register(root: click.Group) -> None:
 
 @click.option("-n", "--namespace", help="Only this namespace.")
 @cluster_options
-@click.pass_obj
 def list_shards(options: Options, namespace: str | None) -> None:
     """Lists all shards with their key ranges, leaders and sizes.
 
@@ -98,7 +97,6 @@ def list_shards(options: Options, namespace: str | None) -> None:
 
 @click.argument("shard", type=int)
 @cluster_options
-@click.pass_obj
 def show(options: Options, shard: int) -> None:
     """Shows a shard and its replicas.
 
@@ -135,7 +133,6 @@ def show(options: Options, shard: int) -> None:
 @click.argument("key")
 @namespace_option
 @cluster_options
-@click.pass_obj
 def locate(options: Options, key: str, namespace: str) -> None:
     """Finds the shard of a key."""
     raw = parse_bytes(key)

@@ -87,7 +87,6 @@ def _start(options: Options, method: str, *, wait: bool, dry_run: bool, **fields
 @wait_option()
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def split(
     options: Options, shard: int, at: str | None, at_hash: bytes | None, middle: bool, by_load: bool,
     wait: bool, dry_run: bool,
@@ -113,7 +112,6 @@ def split(
 @wait_option()
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -> None:
     """Merges two neighbouring shards.
 
@@ -137,7 +135,6 @@ def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -
 @wait_option()
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def move(
     options: Options, shard: int, to_nodes: tuple[int, ...], from_node: int | None, wait: bool, dry_run: bool
 ) -> None:
@@ -160,7 +157,6 @@ def move(
 @click.option("--to", "to_node", type=ID, help="The new leader. Default: the most caught-up follower.")
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: bool) -> None:
     """Transfers the leadership of a shard to another replica.
 

@@ -110,7 +110,6 @@ def _print_keys(options: Options, keys: list[Any]) -> None:
     "--over", "over_s", type=SECONDS, default=1.0, help="Measure the write rate over this time. Default: 1s."
 )
 @cluster_options
-@click.pass_obj
 def top(
     options: Options, namespace: str | None, order: str, limit: int, over_s: float, of_keys: bool
 ) -> None:

@@ -74,7 +74,6 @@ def _summary(found: dict[str, Any]) -> str:
     help="Percent of its time that one node spends on it. Default: 20.",
 )  # fmt: skip
 @cluster_options
-@click.pass_obj
 def create_backup(
     options: Options, place: str, only: tuple[str, ...], keep: int | None, load_percent: int
 ) -> None:
@@ -98,7 +97,6 @@ def create_backup(
 
 @click.argument("place")
 @output_option
-@click.pass_obj
 def list_backups(options: Options, place: str) -> None:
     """Lists the backups in a place, oldest first. Reads only their manifests."""
     rows = [_fields(folder) for folder in store.Folder(place).backups()]
@@ -123,7 +121,6 @@ def list_backups(options: Options, place: str) -> None:
 
 @click.argument("backup")
 @output_option
-@click.pass_obj
 def verify(options: Options, backup: str) -> None:
     """Reads a whole backup and checks it. Needs no cluster.
 
@@ -145,7 +142,6 @@ def verify(options: Options, backup: str) -> None:
 @click.option("--abort", is_flag=True, help="End an unfinished restore, and leave its namespaces empty.")
 @dry_run_option
 @cluster_options
-@click.pass_obj
 def restore_backup(
     options: Options, backup: str | None, only: tuple[str, ...], new_name: str | None, other_cluster: bool,
     no_users: bool, abort: bool, dry_run: bool,

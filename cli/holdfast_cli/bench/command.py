@@ -83,7 +83,6 @@ class Measured(NamedTuple):
 
 @bench_options
 @cluster_options
-@click.pass_obj
 @click.pass_context
 def bench(ctx: click.Context, options: Options, /, **values: Any) -> None:
     """Measures the throughput and latency of the cluster.

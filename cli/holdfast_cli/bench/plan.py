@@ -99,10 +99,6 @@ class Plan(NamedTuple):
         """The keys that this process writes before the load starts."""
         return map(self.key, range(self.share, self.keys, self.shares))
 
-    def to_fill_count(self) -> int:
-        """The number of keys in `to_fill`."""
-        return len(range(self.share, self.keys, self.shares))
-
     def own_seed(self) -> str:
         """The random seed of this process."""
         return f"{self.seed}/{self.share}"

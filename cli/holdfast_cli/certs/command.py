@@ -87,7 +87,6 @@ def register(root: click.Group) -> None:
 @click.option("--days", type=_DAYS, default=3650, help="How long it is valid. Default: 3650.")
 @_folder_option
 @output_option
-@click.pass_obj
 def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) -> None:
     """Makes a certificate authority, or replaces it.
 
@@ -119,7 +118,6 @@ def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) ->
 @_replace_option
 @_folder_option
 @output_option
-@click.pass_obj
 def node(
     options: Options, hosts: tuple[str, ...], number: int | None, stem: str | None, days: int, replace: bool,
     folder: Path,
@@ -137,7 +135,6 @@ def node(
 @_replace_option
 @_folder_option
 @output_option
-@click.pass_obj
 def client(options: Options, name: str, days: int, replace: bool, folder: Path) -> None:
     """Makes the certificate of a client: NAME.crt and NAME.key."""
     if name.lower().startswith(NODE_NAME):
@@ -149,7 +146,6 @@ def client(options: Options, name: str, days: int, replace: bool, folder: Path) 
 @_days_option
 @_folder_option
 @output_option
-@click.pass_obj
 def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> None:
     """Issues certificates again, with new keys. By default all of the folder."""
     with _opened(folder) as signer:
@@ -166,7 +162,6 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @_folder_option
 @output_option
-@click.pass_obj
 def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
     """Shows names, issuer and dates of certificates. By default all of the folder."""
     _print(options, files or _files_in(folder))

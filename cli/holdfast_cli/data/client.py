@@ -15,7 +15,7 @@ import click
 from holdfast.errors import HoldfastError
 from holdfast.types import Level
 
-from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, run
+from holdfast_cli.commands import CommandError, Function, Options, cluster_options, namespace_option, run
 from holdfast_cli.data.state_files import StateFile, exclusively, read_state, write_state
 from holdfast_cli.parameters import MILLISECONDS
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from holdfast.client import Client
 
 Answer = TypeVar("Answer")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 LEVELS = [level.name.lower() for level in Level]
 

@@ -55,7 +55,6 @@ def register(root: click.Group) -> None:
 @PREVIOUS
 @dry_run_option
 @client_options
-@click.pass_obj
 def delete(
     options: Options, key: str | None, prefix: str | None, start: str | None, end: str | None, paged: bool,
     confirm: str | None, if_revision: int | None, previous: bool, dry_run: bool, namespace: str,

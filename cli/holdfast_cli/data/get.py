@@ -55,7 +55,6 @@ def register(root: click.Group) -> None:
 @click.option("--raw", is_flag=True, help="Write exactly the stored bytes, without a line break at the end.")
 @freshness_options
 @client_options
-@click.pass_obj
 def get(
     options: Options, keys: tuple[str, ...], raw: bool, level: str | None, bound_ms: int | None,
     or_linearizable: bool, namespace: str, session_file: Path | None,

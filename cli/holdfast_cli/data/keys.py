@@ -62,7 +62,6 @@ def register(root: click.Group) -> None:
 @click.option("--if-present", is_flag=True, help="Only if the key exists.")
 @PREVIOUS
 @client_options
-@click.pass_obj
 def put(
     options: Options, key: str, value: str | None, file: Path | None, ttl_ms: int | None,
     if_revision: int | None, if_absent: bool, if_present: bool, previous: bool, namespace: str,
@@ -107,7 +106,6 @@ def _print_revision(options: Options, key: bytes, revision: int) -> None:
 @value_arguments
 @TTL
 @client_options
-@click.pass_obj
 def compare_and_set(
     options: Options, key: str, revision: int, value: str | None, file: Path | None, ttl_ms: int | None,
     namespace: str, session_file: Path | None,
@@ -136,7 +134,6 @@ def compare_and_set(
     help="Time to live if this creates the key. An existing key keeps its own.",
 )
 @client_options
-@click.pass_obj
 def increment(
     options: Options, key: str, by: int, initial: int, minimum: int | None, maximum: int | None,
     ttl_ms: int | None, namespace: str, session_file: Path | None,
@@ -162,7 +159,6 @@ def increment(
 @click.argument("key")
 @TTL
 @client_options
-@click.pass_obj
 def touch(options: Options, key: str, ttl_ms: int | None, namespace: str, session_file: Path | None) -> None:
     """Changes the time to live of a key.
 

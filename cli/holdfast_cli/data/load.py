@@ -106,7 +106,6 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None
 )  # fmt: skip
 @dry_run_option
 @client_options
-@click.pass_obj
 def load(
     options: Options, source: BinaryIO, form: str | None, separator: str | None, header: bool | None,
     columns: tuple[str, ...] | None, encoding: str | None, dry_run: bool, namespace: str,

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import BinaryIO
 
 import click
 from holdfast.keys import VALUE_BYTES_MAX
 
-from holdfast_cli.commands import CommandError, note
+from holdfast_cli.commands import CommandError, Function, note
 from holdfast_cli.output import bytes_text, parse_bytes
 from holdfast_cli.parameters import TTL_MS
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 TTL = click.option(
     "--ttl", "ttl_ms", type=TTL_MS, help="Time to live, such as 30s, 1h30m, 7d. Default: never expires."

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from holdfast_cli.commands import verb
+from holdfast_cli.commands import Options, verb
 
 ALPHABET = string.digits + string.ascii_lowercase  # `holdfast dev --shards` spreads such keys evenly
 
@@ -130,7 +130,7 @@ def register(root: click.Group) -> None:
     "--devices", type=click.IntRange(1, 10_000_000), default=100, show_default=True, help="Number of devices."
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Another seed gives another fleet.")
-def sample_settings(devices: int, seed: int) -> None:
+def sample_settings(_options: Options, devices: int, seed: int) -> None:
     """Generates sample data for `holdfast load`.
 
     Prints realistic settings of a fleet of devices as JSON Lines, about five keys per device.

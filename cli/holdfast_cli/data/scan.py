@@ -61,7 +61,6 @@ def register(root: click.Group) -> None:
 @click.option("--count", "count_only", is_flag=True, help="Only print the number of keys.")
 @freshness_options
 @client_options
-@click.pass_obj
 def scan(
     options: Options, prefix: str, start: str | None, end: str | None, limit: int | None, keys_only: bool,
     count_only: bool, level: str | None, bound_ms: int | None, or_linearizable: bool, namespace: str,

@@ -39,7 +39,6 @@ def register(root: click.Group) -> None:
 @click.argument("spec", type=click.File("rb"))
 @dry_run_option
 @client_options
-@click.pass_obj
 def txn(
     options: Options, spec: BinaryIO, dry_run: bool, namespace: str, session_file: Path | None
 ) -> None:  # fmt: skip

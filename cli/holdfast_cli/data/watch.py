@@ -65,7 +65,6 @@ def register(root: click.Group) -> None:
 )  # fmt: skip
 @namespace_option
 @cluster_options
-@click.pass_obj
 def watch(
     options: Options, prefix: str, start: str | None, end: str | None, snapshot: bool, previous: bool,
     keys_only: bool, count: int | None, resume_file: Path | None, namespace: str,

@@ -67,7 +67,7 @@ def register(root: click.Group) -> None:
 
 
 def _in_namespace(function: Any) -> Any:
-    return cluster_options(namespace_option(click.pass_obj(function)))
+    return cluster_options(namespace_option(function))
 
 
 def _not_a_setting(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:

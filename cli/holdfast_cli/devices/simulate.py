@@ -68,7 +68,6 @@ def _number(name: str, least: int, greatest: int, default: int, text: str) -> Ca
     "-n", "--namespace", default=NAMESPACE, show_default=True, help="It is created if it is missing."
 )
 @cluster_options
-@click.pass_obj
 def simulate_devices(options: Options, /, namespace: str, duration: float | None, **plan: Any) -> None:
     """Runs devices that sync, watch, report, fail and return.
 

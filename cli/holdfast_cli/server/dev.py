@@ -59,7 +59,6 @@ def register(root: click.Group) -> None:
 @click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
 @click.option("--fleet", "has_fleet", is_flag=True, help="Also run `holdfast simulate-devices`.")
 @output_option
-@click.pass_obj
 def dev(
     options: Options,
     nodes: int | None,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from holdfast_cli.commands import verb
+from holdfast_cli.commands import Options, verb
 from holdfast_cli.server import requirements
 
 EXAMPLES = """
@@ -54,11 +54,24 @@ def register(root: click.Group) -> None:
 @click.option("--tls-key", metavar="FILE", help="Its private key.")
 @click.option("--insecure", is_flag=True, help="Permit plaintext with other machines.")
 def serve(
-    file: Path | None, init: bool, join: str | None, address: str | None, advertise: str | None,
-    http: str | None, data: Path | None, zone: str | None, weight: int | None, peer_port: int | None,
-    tls_ca: str | None, tls_cert: str | None, tls_key: str | None, insecure: bool, restore: bool,
+    _options: Options,
+    file: Path | None,
+    init: bool,
+    join: str | None,
+    address: str | None,
+    advertise: str | None,
+    http: str | None,
+    data: Path | None,
+    zone: str | None,
+    weight: int | None,
+    peer_port: int | None,
+    tls_ca: str | None,
+    tls_cert: str | None,
+    tls_key: str | None,
+    insecure: bool,
+    restore: bool,
     processes: int | None,
-) -> None:  # fmt: skip
+) -> None:
     """Runs a node, or several, until SIGTERM or Ctrl-C.
 
     With --config the configuration file lists all nodes and names this one. With --join the cluster assigns

@@ -62,7 +62,6 @@ def _open(data: Path) -> tuple[Any, Any]:
 @data_argument
 @click.option("--group", type=int, help="Only records of this group.")
 @output_option
-@click.pass_obj
 def dump(options: Options, data: Path, group: int | None) -> None:
     """Prints the records of a node's WAL.
 
@@ -83,7 +82,7 @@ def dump(options: Options, data: Path, group: int | None) -> None:
 @data_argument
 @output_option
 @click.pass_context
-def verify(ctx: click.Context, data: Path) -> None:
+def verify(ctx: click.Context, options: Options, data: Path) -> None:
     """Checks a node's WAL for damage.
 
     Reads the whole WAL in the data directory DATA, as a start of the node does. Exit code 1: the node would
@@ -91,7 +90,7 @@ def verify(ctx: click.Context, data: Path) -> None:
     """
     inspect, disk = _open(data)
     result = inspect.verify(disk)
-    if ctx.obj.is_json:
+    if options.is_json:
         names = ("damage", "segments", "records", "groups", "last_lsn", "synced_to", "torn")
         print_json({"ok": result.ok, **{name: getattr(result, name) for name in names}})
     elif result.ok:

@@ -40,7 +40,9 @@ def register(root: click.Group) -> None:
 )  # fmt: skip
 @click.option("--stop-on-error", is_flag=True, help="End a script at the first command that fails.")
 @click.pass_context
-def shell(ctx: click.Context, namespace: str, session_file: Path | None, stop_on_error: bool) -> None:
+def shell(
+    ctx: click.Context, options: Options, namespace: str, session_file: Path | None, stop_on_error: bool
+) -> None:
     """Runs commands at a prompt, over one connection.
 
     `use NAMESPACE` changes the namespace, `help` lists the commands. Ctrl-C ends a command, not the shell. If
@@ -51,7 +53,7 @@ def shell(ctx: click.Context, namespace: str, session_file: Path | None, stop_on
     """
     from holdfast_cli.shell.interpreter import Interpreter  # late: it loads the client
 
-    interpreter = Interpreter(ctx.find_root().command, ctx.ensure_object(Options), namespace, session_file)
+    interpreter = Interpreter(ctx.find_root().command, options, namespace, session_file)
     with interpreter:
         if sys.stdin.isatty() and sys.stdout.isatty():
             _prompt()(interpreter)

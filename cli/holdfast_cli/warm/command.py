@@ -48,7 +48,6 @@ def register(root: click.Group) -> None:
 @click.option("--state", type=StateFile(), help="Keep the progress in this file, and continue from it.")
 @cluster_options
 @namespace_option
-@click.pass_obj
 def warm(
     options: Options, url: str | None, query: str | None, serializer: str | None, file: Path | None,
     cluster: str | None, from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None,

@@ -29,7 +29,7 @@ def test_the_plans_of_all_processes_add_up(shares: int, callers: int, total: int
     assert round(sum(part.rate or 0 for part in parts), 6) == 1000
     filled = [key for part in parts for key in part.to_fill()]
     assert sorted(filled) == [whole.key(n) for n in range(33)]
-    assert sum(part.to_fill_count() for part in parts) == 33
+    assert sum(len(list(part.to_fill())) for part in parts) == 33
 
 
 def test_a_plan_survives_the_way_through_json() -> None:
