@@ -7,6 +7,7 @@ from the command line itself.
 
 from __future__ import annotations
 
+import copy
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -98,16 +99,27 @@ def commands(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tup
 
 
 def cli_sections() -> str:
-    """The help pages of all commands."""
+    """The options that commands have in common, then the help pages of all commands without them."""
     from holdfast_cli.app import root
 
-    parts = []
-    for name, command in commands(root):
-        context = click.Context(
-            command, info_name=f"holdfast {name}", terminal_width=100, max_content_width=100
-        )
-        parts.append(f"## {name}\n\n```text\n{command.get_help(context).rstrip()}\n```")
-    return "\n\n".join(parts)
+    context = click.Context(root)
+    records = [param.get_help_record(context) for param in root.params if param.name != "version"]
+    common = [record for record in records if record is not None]
+    rows = table(("option", "what it is"), ((f"`{names}`", text) for names, text in common))
+    pages = (_help_page(name, command, common) for name, command in commands(root))
+    return "\n\n".join([f"## Common options\n\n{rows}", *pages])
+
+
+def _help_page(name: str, command: click.Command, common: list[tuple[str, str]]) -> str:
+    """A help page without the common options, --help and the exit codes. It names the common ones it has."""
+    short = copy.copy(command)
+    short.add_help_option = False
+    context = click.Context(short, info_name=f"holdfast {name}", terminal_width=100, max_content_width=100)
+    shared = [param for param in command.params if param.get_help_record(context) in common]
+    short.params = [param for param in command.params if param not in shared]
+    page = short.get_help(context).rpartition("\nExit codes:")[0].rstrip()
+    names = "all" if len(shared) == len(common) else " ".join(f"`{param.opts[-1]}`" for param in shared)
+    return f"## {name}\n\n```text\n{page}\n```\n\n[Common options](#common-options): {names or 'none'}."
 
 
 PAGES: dict[str, Callable[[], str]] = {

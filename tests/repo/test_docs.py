@@ -44,6 +44,20 @@ def test_the_reference_pages_match_the_code(name):
     assert reference.with_made_part(page, reference.PAGES[name]()) == page
 
 
+def test_the_overview_of_the_command_line_names_every_command():
+    """In a row, `list` after `node add` stands for `node list`. A noun alone stands for all its verbs."""
+    overview = (reference.REFERENCE / "cli.md").read_text().split("\n\n")[1]
+    named = set()
+    for row in overview.splitlines():
+        noun = ""
+        for words in re.findall(r"`([^`]+)`", row):
+            noun = words.rpartition(" ")[0] or noun
+            named.add(f"{noun} {words}" if noun and " " not in words else words)
+
+    assert [name for name in COMMANDS if not {name, name.split()[0]} & named] == []
+    assert named - {*COMMANDS, *root.commands} == set()
+
+
 def test_every_reason_has_a_comment_in_the_proto():
     """The table of errors is generated from the comments."""
     assert {name for name, _ in reference.reasons()} == {reason.name for reason in Reason}
