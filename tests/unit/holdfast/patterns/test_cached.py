@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 from holdfast import InvalidError, Outcome, Reason
+from holdfast._shared.cached_values import ABSENT, ESCAPED, LOADING
 from holdfast.patterns import (
     BYTES,
     BadValueError,
@@ -26,7 +27,6 @@ from holdfast.patterns import (
     _cached,
     _leases,
     _loads,
-    _values,
     cached,
 )  # fmt: skip
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
@@ -215,7 +215,7 @@ async def test_a_value_that_cannot_be_stored_is_refused(row):
     assert not await db.client.get("r/1")
 
 
-@pytest.mark.parametrize("row", [None, b"", _values.LOADING, _values.ABSENT, _values.ESCAPED + b"x"])
+@pytest.mark.parametrize("row", [None, b"", LOADING, ABSENT, ESCAPED + b"x"])
 @in_loop
 async def test_nothing_is_kept_briefly_and_no_value_is_taken_for_a_mark(row):
     """Values that look like marks are escaped."""
