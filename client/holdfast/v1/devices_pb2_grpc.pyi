@@ -31,7 +31,7 @@ class DevicesStub:
     Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
     object, or an empty one; an array is one field.
 
-    A patch is a JSON merge patch (RFC 7386): objects are merged, null deletes, and all else replaces.
+    A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
@@ -60,7 +60,7 @@ class DevicesAsyncStub(DevicesStub):
     Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
     object, or an empty one; an array is one field.
 
-    A patch is a JSON merge patch (RFC 7386): objects are merged, null deletes, and all else replaces.
+    A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
@@ -85,7 +85,7 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
     Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
     object, or an empty one; an array is one field.
 
-    A patch is a JSON merge patch (RFC 7386): objects are merged, null deletes, and all else replaces.
+    A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.

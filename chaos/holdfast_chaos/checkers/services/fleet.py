@@ -34,7 +34,7 @@ STALL_S: Final = 45
 
 
 def merge(target: Any, patch: Any) -> Any:
-    """RFC 7386. The harness has its own, so that it does not share a mistake with the product."""
+    """RFC 7396. The harness has its own, so that it does not share a mistake with the product."""
     if not isinstance(patch, dict):
         return patch
     before = target if isinstance(target, dict) else {}

@@ -1,4 +1,4 @@
-"""JSON documents and merge patches (RFC 7386), and their limits. Errors are INVALID and name the path."""
+"""JSON documents and merge patches (RFC 7396), and their limits. Errors are INVALID and name the path."""
 
 from __future__ import annotations
 
