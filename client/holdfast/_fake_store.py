@@ -1,7 +1,7 @@
 """A single shard in memory, used by the fake client and by tests.
 
 Invariant: for a client, operations have the same results, revisions, expiry and events as in the state
-machine of a real shard. An error is a result, not an exception.
+machine of a real shard; tests/integration/test_fake.py compares both. An error is a result, not an exception.
 
 It does not evict keys, replicate, store data on disk or recognise repeated operations. The caller passes the
 time.
@@ -17,11 +17,12 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.arguments import INT64_MAX, INT64_MIN
 from holdfast.errors import Reason
-from holdfast.keys import KeyRange
+from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.types import Event, EventKind, Outcome
 
 DELETE_KEYS_MAX: Final = 1000
 SCAN_BYTES_MAX: Final = 1024 * 1024
+ANSWER_BYTES_MAX: Final = (16 << 20) - (64 << 10)
 _INTEGER = re.compile(rb"-?[0-9]{1,19}\Z")
 
 
@@ -36,10 +37,11 @@ class Record(NamedTuple):
 class Refused(Exception):
     """The operation is refused and has no effect."""
 
-    def __init__(self, reason: Reason, message: str, revision: int = 0) -> None:
+    def __init__(self, reason: Reason, message: str, revision: int = 0, field: str = "") -> None:
         super().__init__(message)
         self.reason = reason
         self.revision = revision
+        self.field = field
 
 
 class FakeStore:
@@ -64,14 +66,15 @@ class FakeStore:
             elif kind == "delete" and operation.delete.HasField("range"):
                 self._delete_range(operation.delete, result)
             else:
+                _check_bounds(operation.increment, "increment")
                 after = dict[bytes, Record | None]()
-                self._step(kind, operation, self.keys, after, result, now_ms)
+                self._step(operation, after, result, now_ms)
                 self._commit(after, result, now_ms)
         except Refused as refused:
             failed = wire.Result(sequence=operation.sequence, revision=refused.revision)
             failed.error.reason = int(refused.reason)  # type: ignore[assignment]
             failed.error.outcome = int(Outcome.REFUSED)  # type: ignore[assignment]
-            failed.error.message = str(refused)
+            failed.error.message, failed.error.field = str(refused), refused.field
             return failed
         return result
 
@@ -101,25 +104,14 @@ class FakeStore:
     # ---- single keys ----
 
     def _step(
-        self,
-        kind: str,
-        operation: Any,
-        before: dict[bytes, Record],
-        after: dict[bytes, Record | None],
-        result: wire.Result,
-        now_ms: int,
+        self, operation: Any, after: dict[bytes, Record | None], result: wire.Result, now_ms: int
     ) -> None:
-        """Executes an operation on one key: writes its answer to `result` and the key's new record to
-        `after`.
-        """
-        step = _STEPS.get(kind)
-        if step is None:
+        """Executes an operation on one key. Its answer goes to `result`, the key's new record to `after`."""
+        kind, key, revision = operation.WhichOneof("kind"), operation.key, self.revision + 1
+        if kind not in _STEPS:
             raise Refused(Reason.INVALID, "the operation has no kind")
-        key = operation.key
-        old = after.get(key, before.get(key)) if key in after else before.get(key)
-        asked = getattr(operation, kind)
-        revision = self.revision + 1
-        changed, record = step(asked, old, result, revision, now_ms)
+        old = after.get(key, self.keys.get(key))
+        changed, record = _STEPS[kind](getattr(operation, kind), old, result, revision, now_ms)
         if changed:
             result.revision = revision
             after[key] = record
@@ -161,6 +153,11 @@ class FakeStore:
         result.revision = self.revision if result.deleted else 0
 
     def _scan(self, scan: Any, result: wire.Result, now_ms: int) -> None:
+        # The client sends its cursor as the start of the range, and does not check it.
+        if len(scan.range.start) > KEY_BYTES_MAX:
+            raise _invalid("scan.range.start", f"may have up to {KEY_BYTES_MAX} bytes")
+        if scan.range.end and scan.range.start > scan.range.end:
+            raise _invalid("scan.range.end", "is before start")
         size, limit = 0, scan.limit or 100
         result.page.SetInParent()
         for key in self._in(scan.range):
@@ -176,11 +173,19 @@ class FakeStore:
                 size += len(record.value)
 
     def _txn(self, txn: Any, result: wire.Result, now_ms: int) -> None:
+        for branch in ("then", "otherwise"):
+            for index, step in enumerate(getattr(txn, branch)):
+                _check_bounds(step.increment, f"txn.{branch}[{index}].increment")
         result.txn.succeeded = all(self._holds(compare) for compare in txn.compares)
-        after = dict[bytes, Record | None]()
-        for step in txn.then if result.txn.succeeded else txn.otherwise:
-            kind = step.WhichOneof("kind") or ""
-            self._step(kind, step, self.keys, after, result.txn.results.add(), now_ms)
+        branch, after = "then" if result.txn.succeeded else "otherwise", dict[bytes, Record | None]()
+        for index, step in enumerate(getattr(txn, branch)):
+            try:
+                self._step(step, after, result.txn.results.add(), now_ms)
+            except Refused as refused:
+                field = f"txn.{branch}[{index}]"
+                raise Refused(refused.reason, f"{field}: {refused}", refused.revision, field) from None
+        if (size := sum(len(step.value) for step in result.txn.results)) > ANSWER_BYTES_MAX:
+            raise _invalid("txn", f"the answer would have {size} bytes, and {ANSWER_BYTES_MAX} are allowed")
         self._commit(after, result, now_ms)
 
     def _holds(self, compare: Any) -> bool:
@@ -196,6 +201,19 @@ Change = tuple[bool, Record | None]
 
 def _ttl(record: Record, now_ms: int) -> int:
     return max(1, record.deadline_ms - now_ms) if record.deadline_ms else 0
+
+
+def _invalid(field: str, message: str) -> Refused:
+    return Refused(Reason.INVALID, f"{field}: {message}", field=field)
+
+
+def _check_bounds(increment: Any, field: str) -> None:
+    if (
+        increment.HasField("minimum")
+        and increment.HasField("maximum")
+        and increment.minimum > increment.maximum
+    ):
+        raise _invalid(f"{field}.minimum", "is above maximum")
 
 
 def _check(asked: Any, old: Record | None) -> None:
@@ -243,14 +261,14 @@ def _cas(asked: Any, old: Record | None, _: wire.Result, revision: int, now_ms: 
 def _increment(asked: Any, old: Record | None, result: wire.Result, revision: int, now_ms: int) -> Change:
     present, base = old.revision if old else 0, asked.initial
     if old is not None:
-        if not _INTEGER.match(old.value):
+        if not (_INTEGER.match(old.value) and INT64_MIN <= int(old.value) <= INT64_MAX):
             raise Refused(Reason.WRONG_TYPE, "the value is not the decimal text of an int64", present)
         base = int(old.value)
     total = base + asked.by
     lowest = asked.minimum if asked.HasField("minimum") else INT64_MIN
     highest = asked.maximum if asked.HasField("maximum") else INT64_MAX
     if not lowest <= total <= highest:
-        message = f"the new value {total} would be outside {lowest}..{highest}"
+        message = f"the sum {total} is outside {lowest}..{highest}"
         raise Refused(Reason.CONDITION_FAILED, message, present)
     result.number = total
     fresh = now_ms + asked.ttl_ms if asked.ttl_ms else 0

@@ -28,11 +28,11 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import (
     BOUND_MS_MAX,
-    TXN_OPERATIONS_MAX,
     Compare,
     Step,
     check_addition,
     check_put_conditions,
+    check_txn_size,
     checked_level,
     checked_namespace,
     checked_revision,
@@ -353,18 +353,17 @@ class Client(BulkOperations):
             The results of the executed steps. It is true if all compares held.
 
         Raises:
-            InvalidError: no compares and steps, or more than 128 in total.
+            InvalidError: it is empty, or has more than 128 compares, 128 steps or 1 MiB.
             ConditionFailedError: a condition of a step did not hold; no step took effect.
         """
         self._home.check()
         conditions = txn_parts("txn.compares", compares, Compare)
         yes, no = txn_parts("txn.then", then, Step), txn_parts("txn.otherwise", otherwise, Step)
-        asked: tuple[Compare | Step, ...] = (*conditions, *yes, *no)
-        if not 1 <= len(asked) <= TXN_OPERATIONS_MAX:
-            count = len(asked)
-            raise invalid("txn", f"needs 1 to {TXN_OPERATIONS_MAX} compares and steps, not {count}")
+        kind = wire.txn(conditions, yes, no)
+        check_txn_size(len(conditions), len(yes) + len(no), len(kind))
+        where = (conditions or yes or no)[0].key
         result, _ = await self._backend.submit(
-            self.namespace, asked[0].key, b"", wire.txn(conditions, yes, no), WRITE, self._timeout(timeout_s)
+            self.namespace, where, b"", kind, WRITE, self._timeout(timeout_s)
         )
         steps = tuple(wire.step_result(step) for step in result.txn.results)
         return TxnResult(result.txn.succeeded, result.revision, steps)

@@ -19,8 +19,8 @@ Time stands still until you call `advance`. `fail_next` simulates rare failures:
 unknown outcome, which may or may not take effect. The fake does not retry, so the failure reaches your
 program immediately.
 
-The fake has no replicas, no routing and no connections that break. It knows no namespace policies, so its
-namespaces are never hashed and never evict. `holdfast.patterns` works on it, and follows its clock.
+The fake has no replicas, no routing and no connections that break. Its namespace is never hashed and never
+full. `holdfast.patterns` works on it, and follows its clock.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from holdfast.token import Token, TokenEntry
 from holdfast.types import Event, EventKind, Level, Outcome, Served, WatchPoint
 from holdfast.watch import Watch, WatchPart
 
+CLUSTER_ID: Final = "fake"
 GROUP: Final = 2
 NODE: Final = 1
 METHODS: Final = (
@@ -75,12 +76,14 @@ class Injection(NamedTuple):
 class FakeBackend:
     """Executes the operations of a `FakeClient` on a `FakeStore`."""
 
-    def __init__(self, now_ms: int, namespace: str) -> None:
+    def __init__(self, now_ms: int, namespace: str, *, evicts: bool = False) -> None:
         self._namespace = namespace
-        self.token = Token("fake")
+        self.is_evicting = evicts
+        self.token = Token(CLUSTER_ID)
         self.token_full = False
         self.store = FakeStore()
         self.now_ms = now_ms
+        self.created_ms: dict[bytes, int] = {}  # of the latest document of each device
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)
         self.closed = False
@@ -143,7 +146,7 @@ class FakeBackend:
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """See `Session.evicts`."""
         del namespace, timeout_s
-        return False
+        return self.is_evicting
 
     async def close(self) -> None:
         """See `Session.close`."""
@@ -169,19 +172,19 @@ class FakeWatches:
         point = watch.given_point(watch.keys, GROUP)
         part = WatchPart(watch, watch.keys, point)
         watch.parts.append(part)
-        if point is None or point.revision < self.compacted_below:
+        if point is None or not self._has_history_at(point):
             if point is not None and not watch.or_snapshot:
-                watch.fail(
-                    error(
-                        Reason.COMPACTED,
-                        f"the history starts after revision {self.compacted_below}: use or_snapshot=True",
-                        oldest_revision=self.compacted_below,
-                    )
-                )
+                message = f"the history does not have revision {point.revision}: use or_snapshot=True"
+                watch.fail(error(Reason.COMPACTED, message, oldest_revision=self.compacted_below))
                 return
+            part.point = None
             self._begin(part)
         self._parts.append(part)
         self._deliver_to(part)
+
+    def _has_history_at(self, point: WatchPoint) -> bool:
+        is_ours = point.group == GROUP and point.cluster_id in ("", CLUSTER_ID)
+        return is_ours and self.compacted_below <= point.revision <= self._store.revision
 
     def _begin(self, part: WatchPart) -> None:
         now = WatchPoint(GROUP, self._store.revision)
@@ -233,6 +236,8 @@ class FakeClient(Client):
         level: as for `connect`.
         timeout_s: as for `connect`.
         now_ms: the time at the start, in ms since 1970.
+        evicts: the namespace evicts keys, as `default` does in a cluster. Locks, semaphores, rate limits and
+            devices are then refused. Keys still go only by `evict`.
     """
 
     def __init__(
@@ -242,8 +247,9 @@ class FakeClient(Client):
         level: Level = Level.LINEARIZABLE,
         timeout_s: float = 5.0,
         now_ms: int = 1_700_000_000_000,
+        evicts: bool = False,
     ) -> None:
-        self.backend = FakeBackend(now_ms, namespace)
+        self.backend = FakeBackend(now_ms, namespace, evicts=evicts)
         super().__init__(
             self.backend, self.backend.watches, namespace=namespace, level=level, timeout_s=timeout_s
         )
@@ -264,8 +270,7 @@ class FakeClient(Client):
     ) -> None:
         """Makes the next calls of a method fail.
 
-            client.fail_next("put", Outcome.UNKNOWN, happened=True)  # the write takes effect, but its answer
-            is lost
+            client.fail_next("put", Outcome.UNKNOWN, happened=True)  # only the answer is lost
 
         Args:
             method: name of the method, such as "put" or "devices.sync". "scan" includes scan_page.
@@ -313,9 +318,12 @@ class FakeBlockingClient(BlockingClient):
         level: Level = Level.LINEARIZABLE,
         timeout_s: float = 5.0,
         now_ms: int = 1_700_000_000_000,
+        evicts: bool = False,
     ) -> None:
         async def make() -> FakeClient:
-            return FakeClient(namespace=namespace, level=level, timeout_s=timeout_s, now_ms=now_ms)
+            return FakeClient(
+                namespace=namespace, level=level, timeout_s=timeout_s, now_ms=now_ms, evicts=evicts
+            )
 
         thread = LoopThread()
         try:

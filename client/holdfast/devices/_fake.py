@@ -8,6 +8,7 @@ from typing import Any
 
 from holdfast._shared.documents import methods
 from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
 
 
@@ -41,10 +42,17 @@ class FakeDevices:
         raise error(Reason.STOPPED, "the client was closed")
 
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
-        self.now_ms = max(1, self._backend.now_ms)
+        if self._backend.is_evicting:
+            raise invalid("namespace", "evicts keys, so it would lose devices: leave out evicts=True")
         result: wire.Result = self._backend.store.apply(operation, self._backend.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
+        # A document that is created again needs a later time, even if the clock has not advanced.
+        # Otherwise the points of the deleted document would be valid for it.
+        created_ms = self._backend.created_ms
+        if operation.HasField("compare_and_set") and not operation.compare_and_set.revision:
+            created_ms[operation.key] = self.now_ms
+        self.now_ms = max(1, self._backend.now_ms, created_ms.get(operation.key, 0) + (not result.revision))
         return result
 
     async def schema(self) -> str:

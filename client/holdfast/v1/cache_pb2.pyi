@@ -552,7 +552,7 @@ Global___Scan: _TypeAlias = Scan  # noqa: Y015
 
 @_typing.final
 class Txn(_message.Message):
-    """A transaction on keys of one shard: all steps take effect or none. At most 128 compares and steps, and 1 MiB."""
+    """A transaction on keys of one shard: all steps take effect or none. At most 128 compares, 128 steps and 1 MiB."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -162,6 +162,17 @@ async def transacts(client: Any) -> None:
     assert not (await client.get("t/b")).found
 
 
+async def transacts_with_128_compares_and_128_steps(client: Any) -> None:
+    compares, steps = [Compare.absent("t/a")] * 128, [Step.increment("t/n")] * 128
+
+    assert (await client.txn(compares, steps)).results[-1].number == 128
+    with pytest.raises(InvalidError) as of_compares:
+        await client.txn([*compares, compares[0]])
+    with pytest.raises(InvalidError) as of_steps:
+        await client.txn((), steps, steps[:1])
+    assert (of_compares.value.field, of_steps.value.field) == ("txn.compares", "txn.then")
+
+
 async def watches_changes(client: Any) -> None:
     async with client.watch(prefix="w/", from_=(), or_snapshot=True, with_previous=False) as watch:
         marks = [await anext(watch), await anext(watch)]
@@ -231,6 +242,7 @@ SCENARIOS = (
     scans_in_order,
     deletes_ranges,
     transacts,
+    transacts_with_128_compares_and_128_steps,
     watches_changes,
     resumes_a_watch,
     refuses_bad_arguments,

@@ -23,7 +23,9 @@ TTL_MS_MAX: Final = 315_360_000_000  # 10 years
 BOUND_MS_MAX: Final = 3_600_000
 TIMEOUT_S_MAX: Final = 600.0  # a write's not_after is at most 10 minutes ahead
 SCAN_LIMIT_MAX: Final = 1000
-TXN_OPERATIONS_MAX: Final = 128
+TXN_COMPARES_MAX: Final = 128
+TXN_OPERATIONS_MAX: Final = 128  # steps of `then` and `otherwise` together
+TXN_BYTES_MAX: Final = (1 << 20) - 9  # a node also counts sequence and not_after: at least 9 bytes
 INT64_MIN: Final = -(2**63)
 INT64_MAX: Final = 2**63 - 1
 REVISION_MAX: Final = 2**64 - 1
@@ -312,3 +314,16 @@ def txn_parts(field: str, given: Iterable[Part], kind: type[Part]) -> tuple[Part
         if not isinstance(part, kind):
             raise wrong_type(field, f"a list of {kind.__name__}", part)
     return parts
+
+
+def check_txn_size(compares: int, steps: int, size_bytes: int) -> None:
+    """Checks a transaction against the limits of nodes. size_bytes: of its encoded form."""
+    if not compares and not steps:
+        raise invalid("txn", "is empty: give at least one compare or step")
+    for field, what, count, most in (
+        ("txn", "bytes", size_bytes, TXN_BYTES_MAX),
+        ("txn.compares", "compares", compares, TXN_COMPARES_MAX),
+        ("txn.then", "steps in `then` and `otherwise` together", steps, TXN_OPERATIONS_MAX),
+    ):
+        if count > most:
+            raise invalid(field, f"a transaction may have at most {most} {what}, this one has {count}")
