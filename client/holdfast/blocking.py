@@ -12,39 +12,27 @@ have taken effect.
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import os
 import weakref
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
+from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._process.home_loop import NoLoop, running_loop
 from holdfast._shared.network.settings import Tls
-from holdfast._shared.protocol.argument_types import real
 from holdfast.client import Client
 from holdfast.devices import BlockingDevices
-from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
+from holdfast.errors import InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
 from holdfast.watch import Watch
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-def _blocking(
-    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[BlockingClient, P], T]:
-    @wraps(method)
-    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._thread.run(method(self._client, *args, **kwargs))
-
-    return call
 
 
 def _single(
@@ -67,97 +55,24 @@ def _single(
     return call
 
 
-def _iterating(
-    method: Callable[Concatenate[Client, P], AsyncIterator[T]],
-) -> Callable[Concatenate[BlockingClient, P], Iterator[T]]:
-    @wraps(method)
-    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        async def start() -> AsyncIterator[T]:
-            return method(self._client, *args, **kwargs)
-
-        async def read_next(items: AsyncIterator[T]) -> tuple[T] | None:
-            async for item in items:
-                return (item,)
-            return None
-
-        items = self._thread.run(start())
-        while (found := self._thread.run(read_next(items))) is not None:
-            yield found[0]
-
-    return call
-
-
-def _opening(
-    method: Callable[Concatenate[Client, P], Watch],
-) -> Callable[Concatenate[BlockingClient, P], BlockingWatch]:
-    @wraps(method)
-    def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch:
-        async def start() -> Watch:
-            return method(self._client, *args, **kwargs)
-
-        return BlockingWatch(self._thread, self._thread.run(start()), self)
-
-    return call
-
-
-class BlockingWatch:
+class BlockingWatch(WatchAdapter[Event | Mark]):
     """Iterates over the changes of a range of keys. Close it, or use it in a `with` statement."""
 
     def __init__(self, thread: LoopThread, watch: Watch, client: BlockingClient | None = None) -> None:
-        self._thread = thread
-        self._watch = watch
-        self._client = client  # keeps the client alive: its loop stops when the client is garbage-collected
+        super().__init__(thread, watch, client)
 
     @property
     def points(self) -> tuple[WatchPoint, ...]:
-        """Where to resume: pass this as `from_` to a later watch to continue after the last item you
-        received.
-        """
-        return self._watch.points
-
-    def next(self, timeout_s: float | None = None) -> Event | Mark | None:
-        """Waits for the next event or mark. Returns None if the watch is closed.
-
-        Args:
-            timeout_s: how long to wait. Default: without limit.
-
-        Raises:
-            TimeoutError: nothing changed in this time. The watch stays open.
-        """
-        limit_s = None if timeout_s is None else real(timeout_s, "timeout_s")
-
-        async def read_next() -> Event | Mark | None:
-            async with asyncio.timeout(limit_s):
-                async for item in self._watch:
-                    return item
-            return None
-
-        return self._thread.run(read_next())
-
-    def __iter__(self) -> Iterator[Event | Mark]:
-        while (item := self.next()) is not None:
-            yield item
-
-    def close(self) -> None:
-        """Ends the watch. May be called more than once, and after the client was closed."""
-        if not self._thread.birth.is_inherited:
-            with suppress(ClientUnusableError):
-                self._thread.run(self._watch.aclose())
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
+        """Where to resume: pass this as `from_` to a later watch to continue after the last item."""
+        points: tuple[WatchPoint, ...] = self._inner.points
+        return points
 
 
-class BlockingClient:
+class BlockingClient(Adapter[Client]):
     """The blocking form of `Client`, with the same methods. Create it with `connect_blocking`."""
 
     def __init__(self, thread: LoopThread, client: Client, own_thread: Any = None) -> None:
-        self._thread = thread
+        super().__init__(thread, client)
         self._client = client
         self._unlooped: Client | None = None
         self._close_lines: Callable[[], object] = lambda: None
@@ -170,17 +85,17 @@ class BlockingClient:
 
     get = _single(Client.get)
     put = _single(Client.put)
-    get_many = _blocking(Client.get_many)
-    put_many = _blocking(Client.put_many)
+    get_many = blocking(Client.get_many)
+    put_many = blocking(Client.put_many)
     delete = _single(Client.delete)
     compare_and_set = _single(Client.compare_and_set)
     increment = _single(Client.increment)
     touch = _single(Client.touch)
     txn = _single(Client.txn)
-    scan_page = _blocking(Client.scan_page)
-    delete_range = _blocking(Client.delete_range)
-    scan = _iterating(Client.scan)
-    watch = _opening(Client.watch)
+    scan_page = blocking(Client.scan_page)
+    delete_range = blocking(Client.delete_range)
+    scan = iterating(Client.scan)
+    watch = opening(Client.watch, lambda client, watch: BlockingWatch(client._thread, watch, client))
 
     @property
     def devices(self) -> BlockingDevices:
@@ -195,19 +110,11 @@ class BlockingClient:
     @property
     def token(self) -> bytes:
         """See `Client.token`."""
-
-        async def read() -> bytes:
-            return self._client.token
-
-        return self._thread.run(read())
+        return self._call(lambda: self._client.token)
 
     def merge_token(self, token: bytes) -> None:
         """See `Client.merge_token`."""
-
-        async def merge() -> None:
-            self._client.merge_token(token)
-
-        self._thread.run(merge())
+        self._call(lambda: self._client.merge_token(token))
 
     def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Runs `work(client)` on the client's event loop and returns its result.

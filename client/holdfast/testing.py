@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -342,27 +342,19 @@ class FakeBlockingClient(BlockingClient):
         times: int = 1,
     ) -> None:
         """See `FakeClient.fail_next`."""
-        self._do(lambda: self._fake.fail_next(method, failure, happened=happened, times=times))
+        self._call(lambda: self._fake.fail_next(method, failure, happened=happened, times=times))
 
     def advance(self, ms: int) -> None:
         """See `FakeClient.advance`."""
-        self._do(lambda: self._fake.advance(ms))
+        self._call(lambda: self._fake.advance(ms))
 
     def evict(self, key: str | bytes) -> None:
         """See `FakeClient.evict`."""
-        self._do(lambda: self._fake.evict(key))
+        self._call(lambda: self._fake.evict(key))
 
     def compact(self) -> None:
         """See `FakeClient.compact`."""
-        self._do(self._fake.compact)
-
-    def _do(self, change: Callable[[], None]) -> None:
-        """Runs it on the client's event loop, where the fake's other work happens."""
-
-        async def work(_: Client) -> None:
-            change()
-
-        self.run(work)
+        self._call(self._fake.compact)
 
 
 def _method(operation: wire.OperationMessage) -> str:

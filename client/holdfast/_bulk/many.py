@@ -24,7 +24,7 @@ from holdfast._shared.protocol.arguments import key_bytes, value_bytes
 from holdfast._shared.protocol.wire import Kind, size_of
 from holdfast._shared.retry import is_final
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
-from holdfast.types import Outcome
+from holdfast.types import Outcome, PutResult, Reading
 
 T = TypeVar("T")
 Items = Mapping[str, str | bytes] | Mapping[bytes, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
@@ -155,6 +155,20 @@ async def put_all(
 ) -> None:
     """For `holdfast load`, whose rows are checked already and each have their own time to live."""
     await run_all(backend, namespace, writes, WRITE, timeout_s, lambda _: None, extend_deadline=True)
+
+
+def reading(answer: Answer) -> Reading:
+    """The result of a read."""
+    result, served = answer
+    if type(result) is Reading:
+        return result
+    revision = result.revision
+    return Reading(result.value if revision else None, revision, result.ttl_ms, served)
+
+
+def put_result(answer: Answer) -> PutResult:
+    """The result of a put without conditions."""
+    return answer[0] if type(answer[0]) is PutResult else PutResult(answer[0].revision)
 
 
 def _submit(

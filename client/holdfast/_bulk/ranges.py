@@ -8,7 +8,7 @@ starts where the answer ended, never at a shard boundary that may have moved sin
 Cursors and parts are places (units.py). In a hashed namespace a range of several units is spread over all
 places, so every shard is asked, and each selects the keys that belong to the range.
 
-`operations.py` has checked the arguments. Requests go through a `Backend`.
+`client.py` has checked the arguments. Requests go through a `Backend`.
 """
 
 from __future__ import annotations

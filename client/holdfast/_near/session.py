@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from holdfast._bulk.operations import reading
+from holdfast._bulk.many import reading
 from holdfast._near.entries import Entries, Entry
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._session.call import WRITE, Answer, Call

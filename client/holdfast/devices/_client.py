@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
 
-from holdfast._bulk.operations import BulkOperations
+from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.protocol.argument_types import invalid, real, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision
@@ -27,6 +27,15 @@ class Service(Protocol):
     async def call(self, method: str, request: Any, timeout_s: float) -> Any: ...
 
     def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]: ...
+
+
+class _Client(Protocol):
+    """What `Devices` uses of a `Client`."""
+
+    namespace: str
+    _home: HomeLoop
+
+    def _timeout(self, timeout_s: float | None) -> float: ...
 
 
 class DeviceWatch:
@@ -79,7 +88,7 @@ class Devices:
     `Client`; `InvalidError.field` is a path such as "desired/net/mtu".
     """
 
-    def __init__(self, client: BulkOperations, service: Service) -> None:
+    def __init__(self, client: _Client, service: Service) -> None:
         self._client, self._service = client, service
 
     async def update(

@@ -5,27 +5,28 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Generic, Unpack
+from typing import Any, Unpack
 
+from holdfast._blocking.adapters import Adapter, blocking
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError
-from holdfast.patterns._arguments import Key, Seconds, full_key, listed
+from holdfast.patterns._arguments import Seconds, full_key, listed
 from holdfast.patterns._cached import Cached, Fetched, K, Options, V
 from holdfast.patterns._errors import noted_on
 from holdfast.patterns._leases import Lease, Lock, Semaphore
-from holdfast.patterns._rate_limit import Decision, RateLimit
+from holdfast.patterns._rate_limit import RateLimit
 from holdfast.types import Level
 
 
-def _inner(client: BlockingClient) -> Client:
+def _async_client(client: BlockingClient) -> Client:
     if not isinstance(client, BlockingClient):
         raise wrong_type("client", "that of `holdfast.connect_blocking()`", client)
     return client._client
 
 
-class BlockingCached(Generic[K, V]):
+class BlockingCached(Adapter[Cached[K, V]]):
     """As `Cached`. `load` and `store` run in threads of their own, so that they can time out."""
 
     def __init__(
@@ -38,12 +39,17 @@ class BlockingCached(Generic[K, V]):
         store: Callable[[K, V], object] | None = None,
         **options: Unpack[Options],
     ) -> None:
-        self._cached: Cached[K, V] = Cached(
-            _inner(client), prefix=prefix, load=load, ttl=ttl, store=store, **options
+        cached: Cached[K, V] = Cached(
+            _async_client(client), prefix=prefix, load=load, ttl=ttl, store=store, **options
         )
+        super().__init__(client._thread, cached, client)
         self._client = client
-        self._run = client._thread.run
-        self.counts = self._cached.counts
+        self.counts = cached.counts
+
+    invalidate = blocking(Cached.invalidate)
+    invalidate_all = blocking(Cached.invalidate_all)
+    settled = blocking(Cached.settled)
+    write = blocking(Cached.write)
 
     def get(self, key: K) -> V | None:
         """See `Cached.get`."""
@@ -51,11 +57,11 @@ class BlockingCached(Generic[K, V]):
 
     def fetch(self, key: K) -> Fetched[V]:
         """See `Cached.fetch`."""
-        return self._fetch(full_key(self._cached._prefix, key), partial(self._cached._load, key))
+        return self._fetch(full_key(self._inner._prefix, key), partial(self._inner._load, key))
 
     def _fetch(self, key: bytes, call: Callable[[], Any]) -> Fetched[V]:
-        """A plain hit does not need the event loop."""
-        cached, bound_ms = self._cached, self._cached._bound_of(key)
+        """Serves a fresh hit in the calling thread. All other cases run on the event loop."""
+        cached, bound_ms = self._inner, self._inner._bound_of(key)
         if not cached._loads.down_until:
             try:
                 level = Level.BOUNDED if bound_ms else Level.LINEARIZABLE
@@ -65,25 +71,21 @@ class BlockingCached(Generic[K, V]):
             else:
                 if (fetched := cached._decoded(key, found)) and not cached._needs_refresh(key, found):
                     return cached._counted(fetched)
-        return self._run(cached._fetch(key, call))
+        return self._thread.run(cached._fetch(key, call))
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
         """See `Cached.get_many`."""
-        return self._run(self._cached.get_many(listed(keys)))
+        return self._thread.run(self._inner.get_many(listed(keys)))
 
     def warm(self, keys: Iterable[K], *, rate: float = 100) -> None:
         """See `Cached.warm`."""
-        self._run(self._cached.warm(listed(keys), rate=rate))
-
-    def write(self, key: K, value: V) -> None:
-        """See `Cached.write`."""
-        self._run(self._cached.write(key, value))
+        self._thread.run(self._inner.warm(listed(keys), rate=rate))
 
     @contextlib.contextmanager
     def writing(self, *keys: K) -> Iterator[None]:
         """See `Cached.writing`."""
         for key in keys:
-            full_key(self._cached._prefix, key)
+            full_key(self._inner._prefix, key)
         try:
             yield
         except BaseException as problem:
@@ -92,30 +94,19 @@ class BlockingCached(Generic[K, V]):
             raise
         self.invalidate(*keys)
 
-    def invalidate(self, *keys: K) -> None:
-        """See `Cached.invalidate`."""
-        self._run(self._cached.invalidate(*keys))
-
-    def invalidate_all(self) -> None:
-        """See `Cached.invalidate_all`."""
-        self._run(self._cached.invalidate_all())
-
-    def settled(self) -> None:
-        """See `Cached.settled`."""
-        self._run(self._cached.settled())
-
 
 class BlockingSemaphore:
     """As `Semaphore`."""
 
     def __init__(self, client: BlockingClient, name: str | bytes, permits: int, *, ttl: Seconds = 10) -> None:
-        self._semaphore = Semaphore(_inner(client), name, permits, ttl=ttl)
+        self._semaphore = Semaphore(_async_client(client), name, permits, ttl=ttl)
         self._client = client
 
     @contextlib.contextmanager
     def hold(self, *, wait: Seconds = 30) -> Iterator[Lease]:
         """See `Semaphore.hold`. A thread cannot be cancelled: call `lease.check()` between its steps."""
-        taken: list[Lease] = []  # not a result, which Ctrl-C could drop while the lease is renewed for ever
+        # Ctrl-C could lose a return value, and the lease would then be renewed for ever.
+        taken: list[Lease] = []
 
         async def acquire() -> None:
             taken.append(await self._semaphore._acquire(wait))
@@ -140,17 +131,15 @@ class BlockingLock(BlockingSemaphore):
     """As `Lock`."""
 
     def __init__(self, client: BlockingClient, name: str | bytes, *, ttl: Seconds = 10) -> None:
-        self._semaphore = Lock(_inner(client), name, ttl=ttl)
+        self._semaphore = Lock(_async_client(client), name, ttl=ttl)
         self._client = client
 
 
-class BlockingRateLimit:
+class BlockingRateLimit(Adapter[RateLimit]):
     """As `RateLimit`."""
 
     def __init__(self, client: BlockingClient, *, prefix: str | bytes, limit: int, per: Seconds) -> None:
-        self._limit = RateLimit(_inner(client), prefix=prefix, limit=limit, per=per)
-        self._client = client
+        inner = RateLimit(_async_client(client), prefix=prefix, limit=limit, per=per)
+        super().__init__(client._thread, inner, client)
 
-    def take(self, key: Key = "", cost: int = 1) -> Decision:
-        """See `RateLimit.take`."""
-        return self._client._thread.run(self._limit.take(key, cost))
+    take = blocking(RateLimit.take)

@@ -1,0 +1,119 @@
+"""Builds blocking classes from asyncio classes: each method runs the asyncio method on the client's loop.
+
+The decorators keep the name, signature and docstring of the method.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import suppress
+from functools import wraps
+from types import TracebackType
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+from holdfast._blocking.loop_thread import LoopThread
+from holdfast._shared.protocol.argument_types import real
+from holdfast.errors import ClientUnusableError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+W = TypeVar("W")
+Inner = TypeVar("Inner")
+
+
+class Adapter(Generic[Inner]):
+    """The blocking form of an asyncio object."""
+
+    def __init__(self, thread: LoopThread, inner: Inner, owner: object = None) -> None:
+        self._thread = thread
+        self._inner = inner
+        self._owner = owner  # keeps the blocking client alive: its loop stops when it is garbage-collected
+
+    def _call(self, function: Callable[[], T]) -> T:
+        """Runs a plain function on the loop."""
+
+        async def work() -> T:
+            return function()
+
+        return self._thread.run(work())
+
+
+def blocking(
+    method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Adapter[Inner], P], T]:
+    """For a coroutine."""
+
+    @wraps(method)
+    def call(self: Adapter[Inner], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._thread.run(method(self._inner, *args, **kwargs))
+
+    return call
+
+
+def iterating(
+    method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Adapter[Inner], P], Iterator[T]]:
+    """For a method that returns an async iterator."""
+
+    @wraps(method)
+    def call(self: Adapter[Inner], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        items = self._call(lambda: method(self._inner, *args, **kwargs))
+        while (item := self._thread.run(_next(items))) is not None:
+            yield item
+
+    return call
+
+
+def opening(
+    method: Callable[Concatenate[Inner, P], W], adapt: Callable[[Any, W], T]
+) -> Callable[Concatenate[Adapter[Inner], P], T]:
+    """For a method that returns a watch. `adapt(self, watch)` makes its blocking form."""
+
+    @wraps(method)
+    def call(self: Adapter[Inner], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return adapt(self, self._call(lambda: method(self._inner, *args, **kwargs)))
+
+    return call
+
+
+async def _next(items: AsyncIterator[T]) -> T | None:
+    return await anext(items, None)
+
+
+class WatchAdapter(Adapter[Any], Generic[T]):
+    """The blocking form of a watch with items of type T."""
+
+    def next(self, timeout_s: float | None = None) -> T | None:
+        """Waits for the next item. Returns None if the watch is closed.
+
+        Args:
+            timeout_s: how long to wait. Default: without limit.
+
+        Raises:
+            TimeoutError: nothing changed in this time. The watch stays open.
+        """
+        limit_s = None if timeout_s is None else real(timeout_s, "timeout_s")
+
+        async def read_next() -> T | None:
+            async with asyncio.timeout(limit_s):
+                return await anext(self._inner, None)
+
+        return self._thread.run(read_next())
+
+    def __iter__(self) -> Iterator[T]:
+        while (item := self.next()) is not None:
+            yield item
+
+    def close(self) -> None:
+        """Ends the watch, also for a thread that waits for it. A closed watch or client is no error."""
+        with suppress(ClientUnusableError):
+            self._thread.run(self._inner.aclose())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
