@@ -15,5 +15,5 @@ ESCAPED: Final = RESERVED + b"value:"
 
 
 def jittered(ttl_ms: int, key: bytes, jitter: float) -> int:
-    """It depends only on the key, so that a reader can tell a value's age from its time to live."""
+    """Adds jitter that depends only on the key, so that a reader can compute a value's age from its TTL."""
     return max(10, round(ttl_ms * (1 + jitter * (zlib.crc32(key) / 2**31 - 1))))

@@ -25,7 +25,7 @@ class Threads:
         self._idle = threading.Semaphore(0)
 
     async def call(self, function: Callable[[], Any], ended: Callable[[], None] = lambda: None) -> Any:
-        """Calls a function of either kind. ended: called at its end; a thread outlasts a cancel."""
+        """Calls a plain or async function, then `ended`. Cancelling the call does not stop a thread."""
         loop, context = asyncio.get_running_loop(), contextvars.copy_context()
         done: asyncio.Future[tuple[Any, Exception | None]] = loop.create_future()
 

@@ -1,4 +1,4 @@
-"""What programs build on a cache: a database behind it, locks, semaphores and rate limits.
+"""Common uses of a cache: caching a database, locks, semaphores and rate limits.
 
     devices = Cached(client, prefix="device/", load=read_device, ttl=60, stale_for=600)
     device = await devices.get(17)
@@ -27,8 +27,30 @@ from holdfast.patterns._rate_limit import Decision, RateLimit
 from holdfast.patterns._values import BYTES, JSON, TEXT, Serializer
 
 __all__ = [
-    "BYTES", "JSON", "TEXT", "BadValueError", "BlockingCached", "BlockingLock", "BlockingRateLimit",
-    "BlockingSemaphore", "Cached", "CircuitOpenError", "Decision", "Fetched", "InvalidationError", "Lease",
-    "LeaseLostError", "LoadError", "LoadTimeoutError", "Lock", "LockTimeoutError", "NamespaceEvictsError",
-    "PatternError", "RateLimit", "Semaphore", "Serializer", "StoreError", "cached",
-]  # fmt: skip
+    "BYTES",
+    "JSON",
+    "TEXT",
+    "BadValueError",
+    "BlockingCached",
+    "BlockingLock",
+    "BlockingRateLimit",
+    "BlockingSemaphore",
+    "Cached",
+    "CircuitOpenError",
+    "Decision",
+    "Fetched",
+    "InvalidationError",
+    "Lease",
+    "LeaseLostError",
+    "LoadError",
+    "LoadTimeoutError",
+    "Lock",
+    "LockTimeoutError",
+    "NamespaceEvictsError",
+    "PatternError",
+    "RateLimit",
+    "Semaphore",
+    "Serializer",
+    "StoreError",
+    "cached",
+]

@@ -1,6 +1,6 @@
 """A cache in front of a database: read-through, write-through and invalidation.
 
-This module decides what a caller gets. `_loads.py` decides who loads, `_source.py` protects the database.
+This module answers callers. `_loads.py` chooses the process that loads; `_source.py` protects the database.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ T = TypeVar("T")
 log = logging.getLogger("holdfast.patterns")
 
 REFRESHES_MAX: Final = 1000  # at a time; further stale values wait for a later read
-REFRESH_SPREAD_S: Final = 0.5  # processes that find a value stale together do not ask for the lease together
+REFRESH_SPREAD_S: Final = 0.5  # spreads the lease requests of processes that see the same stale value
 KEYS_AT_ONCE: Final = 256
 
 
@@ -53,7 +53,7 @@ class Fetched(NamedTuple, Generic[V]):
     Attributes:
         value: None if the loader has found nothing.
         source: "memory" (the near cache), "cluster" or "loader".
-        age_s: since it was stored.
+        age_s: seconds since it was stored.
         stale: it is older than its `ttl`, or was stored without one and so has no known age.
     """
 
@@ -64,7 +64,7 @@ class Fetched(NamedTuple, Generic[V]):
 
 
 class Options(TypedDict, total=False):
-    """The optional arguments of `Cached`, for its other forms."""
+    """The optional arguments of `Cached`, for `BlockingCached` and `@cached`."""
 
     stale_for: Seconds
     negative_ttl: Seconds | None
@@ -99,26 +99,26 @@ class Cached(Generic[K, V]):
     Times are seconds or timedeltas. `load` and `store` may be async; plain functions run in threads.
 
     Args:
-        client: of the namespace to use.
-        prefix: of its keys in the cluster. Nothing else may use it.
+        client: a client of the namespace to use.
+        prefix: the prefix of its keys in the cluster. Nothing else may use it.
         load: returns the value of a key, or None if there is none.
         ttl: how long a value is fresh.
         store: writes a value to the database and commits, for `write`.
         stale_for: how long after that it is still served, while it is loaded again in the background.
         negative_ttl: how long None is kept; 0: not at all. Default: `ttl`, but at most 5 s.
         serializer: JSON, TEXT, BYTES or your own.
-        bound_ms: reads may miss the invalidations of others for so long. A near cache serves only such reads.
-        refresh_ahead: a read in this last share of `ttl` loads the value again in the background.
-        jitter: `ttl` varies between keys by this share, up and down.
-        load_timeout: for one call of `load` or `store`, and again for the wait before it.
+        bound_ms: reads may miss invalidations by others for this long. A near cache needs this bound.
+        refresh_ahead: a read in this last fraction of `ttl` loads the value again in the background.
+        jitter: `ttl` varies between keys by this fraction, up and down.
+        load_timeout: the time limit for one call of `load` or `store`. The wait before it has the same limit.
         concurrency: calls of `load` and `store` at a time, in this process.
-        breaker_failures: after so many failures in a row, `load` is only probed...
-        breaker_pause: ...once in this time.
-        passes: exceptions of `load` that are answers, such as NotFound. Callers get them unchanged. They are
-            no failures for the breaker, and are not cached.
+        breaker_failures: the circuit breaker opens after this many failures of `load` in a row.
+        breaker_pause: while the breaker is open, `load` is called once in this time.
+        passes: exceptions of `load` that are answers, such as NotFound. Callers get them unchanged. They do
+            not count as failures, and are not cached.
 
     Attributes:
-        counts: of answers by source, and of "stale", "loads" and "failures".
+        counts: the number of answers from each source, and of "stale", "loads" and "failures".
     """
 
     def __init__(
@@ -170,14 +170,14 @@ class Cached(Generic[K, V]):
         self._loads = Loads(client, self._source)
         self._fills: dict[bytes, asyncio.Task[Filled]] = {}
         self._refreshes: set[bytes] = set()
-        self._tried: OrderedDict[tuple[bytes, int], float] = OrderedDict()  # no refresh of it until then
+        self._tried: OrderedDict[tuple[bytes, int], float] = OrderedDict()  # earliest time of a new refresh
         self._invalidated: OrderedDict[bytes, float] = OrderedDict()  # b"": all keys; see `_bound_of`
         self._tasks: set[asyncio.Task[Any]] = set()
 
     # ---- reading ----
 
     async def get(self, key: K) -> V | None:
-        """The value; None if the loader finds none. Raises LoadError if it cannot be had."""
+        """The value; None if the loader finds none. Raises LoadError if the load fails."""
         return (await self.fetch(key)).value
 
     async def fetch(self, key: K) -> Fetched[V]:
@@ -231,7 +231,7 @@ class Cached(Generic[K, V]):
         return self._counted(Fetched(value_of(self._serializer, found), "loader", 0.0, False))
 
     def _bound_of(self, key: bytes) -> int | None:
-        """None while a replica may lack this object's own invalidation."""
+        """The bound for a read. None (linearizable) while a replica may lack an invalidation made here."""
         own = self._invalidated
         return None if own and max(own.get(key, 0), own.get(b"", 0)) > self._clock_ms() else self._bound_ms
 
@@ -241,7 +241,7 @@ class Cached(Generic[K, V]):
         return fetched
 
     def _decoded(self, key: bytes, found: Reading) -> Fetched[V] | None:
-        """None: it counts as missing. So does a value that another serializer has written."""
+        """Decodes a reading. None: the key is missing or loading, or the serializer cannot read it."""
         if found.value is None or found.value == LOADING:
             return None
         try:
@@ -304,7 +304,7 @@ class Cached(Generic[K, V]):
                 self._tried.popitem(last=False)
 
     def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """The task goes on if its caller is cancelled."""
+        """Starts a task that continues if its caller is cancelled."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -356,8 +356,9 @@ class Cached(Generic[K, V]):
 
     @contextlib.asynccontextmanager
     async def writing(self, *keys: K) -> AsyncIterator[None]:
-        """Invalidates the keys at the end of the block, which must commit. Also if it raises: it may have.
+        """Invalidates the keys at the end of the block. Commit inside the block.
 
+        The keys are also invalidated if the block raises, because it may have committed.
         A thread that outlasts a cancelled block may commit after that. For threads, use `write`.
         """
         self._client._home.check()
@@ -372,7 +373,7 @@ class Cached(Generic[K, V]):
         await self.invalidate(*keys)
 
     async def invalidate(self, *keys: K) -> None:
-        """Call it after the commit. Loads under way are not stored. Raises InvalidationError."""
+        """Deletes keys after a commit. Loads in progress are not stored. Raises InvalidationError."""
         self._client._home.check()
         names = [full_key(self._prefix, key) for key in keys]
 

@@ -1,4 +1,4 @@
-"""`@cached`: keeps the results of a function by its arguments."""
+"""`@cached`: caches the results of a function by its arguments."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ READABLE_MAX: Final = 200  # longer arguments are hashed
 
 
 class CachedFunction(Protocol[P, R_co]):
-    """The function, with `invalidate` for the result of the same arguments. Await that too if it is async."""
+    """A cached function. `invalidate` takes the same arguments; await it if the function is async."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
@@ -48,10 +48,10 @@ def cached(  # noqa: C901 - small closures
     """Makes a function the loader of a `Cached`. An async function needs an async client.
 
     Args:
-        client: or a function that returns the one client of the process, if that is connected later.
+        client: the client. If it connects later, pass a function that returns the client of the process.
         ttl: as for `Cached`.
-        prefix: default: the function's module and name.
-        key: receives the arguments and returns their key. Needed for methods, and for other arguments than
+        prefix: the prefix of the keys. Default: the function's module and name.
+        key: receives the arguments and returns their key. Needed for methods, and for arguments other than
             numbers, text, dates, UUIDs, enums, and lists and dicts of them.
         **options: as for `Cached`.
     """
@@ -83,7 +83,7 @@ def cached(  # noqa: C901 - small closures
         def fetch(args: Any, kwargs: Any) -> Any:
             known, (args, kwargs) = key_of(args, kwargs), _copied((args, kwargs))
 
-            def call() -> Any:  # a refresh runs after the caller has gone on
+            def call() -> Any:  # a refresh runs after the call has returned
                 if key_of(args, kwargs) != known:
                     raise ValueError("an argument has changed since the call: pass its key, not the object")
                 return function(*args, **kwargs)
@@ -109,7 +109,7 @@ def cached(  # noqa: C901 - small closures
 
 
 def _module_of(function: Any) -> str:
-    """Every script is called __main__, so it gets the name under which it would be imported."""
+    """The name of the function's module. Every script is __main__, so a script gets its import name."""
     name = str(function.__module__)
     if name not in {"__main__", "__mp_main__"}:
         return name
@@ -118,7 +118,7 @@ def _module_of(function: Any) -> str:
 
 
 def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Without it, the other arguments would move up and name another key."""
+    """Checks that the arguments of a method include `self`. Otherwise they would give another key."""
     owner = getattr(function, "__qualname__", "").rpartition(".")[0].rpartition(".")[2]
     if owner.isidentifier() and next(iter(inspect.signature(function).parameters), "") in {"self", "cls"}:
         first = args[0] if args else None
@@ -129,14 +129,14 @@ def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _copied(value: Any) -> Any:
-    """With its own lists, dicts and sets. Other objects are shared."""
+    """Copies nested lists, tuples, dicts and sets. Other objects are shared."""
     if type(value) is dict:
         return {name: _copied(item) for name, item in value.items()}
     return type(value)(map(_copied, value)) if type(value) in (list, tuple, set) else value
 
 
 def _text(value: object) -> str:
-    """The same in every process, and different for different values."""
+    """An argument as text: the same in every process, and different for different values."""
     kind = type(value).__qualname__
     if isinstance(value, Enum):
         return f"{kind}({_text(value.value)})"

@@ -15,7 +15,7 @@ class LoadError(PatternError):
 
 
 class LoadTimeoutError(LoadError, TimeoutError):
-    """The load took longer than `load_timeout`, or waited so long for others."""
+    """The load took longer than `load_timeout`, or waited this long for other loads."""
 
 
 class CircuitOpenError(LoadError):
@@ -39,16 +39,16 @@ class NamespaceEvictsError(PatternError):
 
 
 class LockTimeoutError(PatternError, TimeoutError):
-    """Others held the lock, or all permits, for the whole time."""
+    """Other holders kept the lock, or all permits, until the wait ended."""
 
 
 class LeaseLostError(PatternError):
-    """The lock or permit could not be renewed in time. Somebody else may have it."""
+    """The lock or permit could not be renewed in time. Another holder may have it now."""
 
 
 @contextmanager
 def noted_on(first: BaseException) -> Iterator[None]:
-    """An InvalidationError must not hide that the write itself has failed."""
+    """Adds an InvalidationError to `first` as a note, so that it does not hide the failure of the write."""
     try:
         yield
     except InvalidationError as second:

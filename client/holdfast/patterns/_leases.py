@@ -1,8 +1,9 @@
 """Locks and semaphores. A lease is a key with a time to live, which its holder renews.
 
-Invariant: a holder counts its time from before it sent the request, on a clock that runs while the machine
-sleeps, and gives up a tenth earlier than the cluster. A lease decides who works, never whether an effect
-counts: a holder can be paused at any point. For that there is the fencing token.
+Invariant: a holder gives up its lease a tenth of the time to live before the cluster expires it. It counts
+from before it sent the request, on a clock that also runs while the machine sleeps.
+
+A holder can be paused at any point, so a lease alone cannot protect a write. The fencing token does that.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
 
 
 def pauses(seconds: float) -> Iterator[float]:
-    """The pause after each attempt, growing, until the time is over. The last is 0."""
+    """Yields a growing pause for each attempt, until `seconds` have passed. The last pause is 0."""
     end, pause = time.monotonic() + seconds, PAUSE_S_MIN
     while (left := end - time.monotonic()) > 0:
         yield min(left, pause * random.uniform(0.5, 1))
@@ -40,7 +41,7 @@ def pauses(seconds: float) -> Iterator[float]:
 
 
 async def renew(client: Client, key: bytes, revision: int, ttl_ms: int) -> bool:
-    """False: the lease has ended."""
+    """Restarts the time to live of a lease. Returns False if the lease has ended."""
     return (await client.txn([Compare.revision(key, revision)], [Step.touch(key, ttl_ms=ttl_ms)])).succeeded
 
 
@@ -71,11 +72,11 @@ class Lease:
 
     @property
     def is_held(self) -> bool:
-        """Once it is false, it stays so."""
+        """Whether the lease is still valid. Once false, it stays false."""
         return self._left_s() > 0 and not (self._is_given_up or self._client._home.is_closed)
 
     def check(self) -> None:
-        """Raises LeaseLostError unless it is held."""
+        """Raises LeaseLostError unless the lease is held."""
         if not self.is_held:
             raise LeaseLostError(f"the lease of {self._key!r} has ended: another holder may be at work")
 
@@ -83,7 +84,7 @@ class Lease:
         return (self._until_ms - self._client._backend.clock_ms()) / 1000
 
     async def _keep(self) -> None:
-        """Ends when the lease does."""
+        """Renews the lease until it ends."""
         while self.is_held:
             await asyncio.sleep(self._left_s() / 4)
             sent_ms = self._client._backend.clock_ms()
@@ -93,7 +94,7 @@ class Lease:
                 self._until_ms = sent_ms + SAFE_SHARE * self._ttl_ms if is_ours and self.is_held else 0.0
 
     async def _release(self) -> bool:
-        """False: somebody else has taken it. If the cluster does not answer, it expires."""
+        """Returns False if the lease was already lost. If the cluster does not answer, the lease expires."""
         self._is_given_up = True
         self._keeper.cancel()
         try:
@@ -104,13 +105,13 @@ class Lease:
 
 
 class Semaphore:
-    """At most `permits` holders at a time, over all processes. Waiters are served in no order.
+    """At most `permits` holders at a time, over all processes. Waiters are served in any order.
 
     Args:
-        client: of a namespace that never evicts.
-        name: its permits are the keys NAME/0, NAME/1, ...
-        permits: 1 to 1000; the same everywhere.
-        ttl: a permit is free so many seconds after its holder has died. A living holder renews it.
+        client: a client of a namespace that never evicts.
+        name: the permits are the keys NAME/0, NAME/1, ...
+        permits: 1 to 1000. All processes must use the same number.
+        ttl: a permit becomes free this many seconds after its holder has died. A live holder renews it.
     """
 
     def __init__(self, client: Client, name: str | bytes, permits: int, *, ttl: Seconds = 10) -> None:
@@ -121,12 +122,12 @@ class Semaphore:
 
     @contextlib.asynccontextmanager
     async def hold(self, *, wait: Seconds = 30) -> AsyncIterator[Lease]:
-        """Holds it during the block. It is not reentrant.
+        """Holds the lock or a permit during the block. It is not reentrant.
 
         Raises:
             LockTimeoutError: it was not free within `wait` seconds; 0: tries once.
             LeaseLostError: it was lost during the block, which is then cancelled.
-            NamespaceEvictsError: see there.
+            NamespaceEvictsError: the namespace evicts keys.
         """
         lease, is_inside = await self._acquire(wait), True
         limit = asyncio.timeout(None)
@@ -144,7 +145,7 @@ class Semaphore:
             lease.check()
 
     async def _take(self, key: bytes, revision: int, owner: bytes) -> PutResult:
-        """A caller that is cancelled waits for the answer, to give back what it has got."""
+        """Takes a permit. A cancelled caller still waits for the answer, to release the permit."""
         taking = asyncio.ensure_future(
             self._client.compare_and_set(key, revision, owner, ttl_ms=self._ttl_ms)
         )
@@ -163,7 +164,7 @@ class Semaphore:
         for pause in pauses(wait_s):
             found = await asyncio.gather(*(client.get(key, level=Level.LINEARIZABLE) for key in self._keys))
             free = [pair for pair in zip(self._keys, found, strict=True) if pair[1].value in (None, owner)]
-            # One that an earlier attempt has taken without learning of it comes first.
+            # An earlier attempt may have taken a permit and lost the answer. Try that permit first.
             for key, reading in sorted(free, key=lambda pair: (not pair[1], random.random())):
                 sent_ms = client._backend.clock_ms()
                 try:

@@ -1,9 +1,11 @@
-"""Loads a key once over all processes, and stores the value unless the key has changed meanwhile.
+"""Loads a key once over all processes, and stores the value unless the key changed during the load.
 
 Invariant: a value is stored by compare-and-set on a revision that the key had before its load began. A
-missing key first gets the mark LOADING, because deleting an absent key would leave no trace. So any
-invalidation or write during a load wins. The mark, or for a refresh a lease beside the key, only decides
-who loads; it may expire or be evicted without harm.
+missing key first gets the marker LOADING, because deleting an absent key would not change its revision. So
+any invalidation or write during a load wins.
+
+The marker only decides which process loads. For a refresh, a lease in a second key does that. Both may expire
+or be evicted without harm.
 """
 
 from __future__ import annotations
@@ -26,9 +28,9 @@ from holdfast.types import Level, Reading
 log = logging.getLogger("holdfast.patterns")
 
 CLAIM_MS: Final = 3000
-"""After this time others take over from a process that was killed while it loaded."""
+"""If a process dies during a load, another one takes over after this time."""
 OUTAGE_MS: Final = 1000
-"""After the cluster has failed to answer, it is left out for so long."""
+"""After the cluster has failed to answer, reads bypass it for this long."""
 PROBE_WAIT_S: Final = 0.05
 """How long a caller then waits for the read that probes the cluster."""
 _MISTAKES: Final = frozenset(
@@ -36,16 +38,16 @@ _MISTAKES: Final = frozenset(
 )
 
 Load = Callable[[], Awaitable[tuple[bytes | Exception, int]]]
-"""Returns what was loaded and its time to live; 0: do not store it."""
+"""Returns the loaded value and its time to live; 0: do not store it."""
 
 
 class Filled(NamedTuple):
     """The answer to a miss.
 
     Attributes:
-        found: the answer of the own loader, or what another process has stored.
-        moment: it is current for callers that began before this moment of `Loads.moments`...
-        mark: ...and for those that saw the mark with this revision.
+        found: the result of this process's loader, or the value that another process has stored.
+        moment: the result is current for callers that began before this count of `Loads.moments`.
+        mark: it is also current for callers that saw the marker with this revision.
     """
 
     found: bytes | Exception | Reading
@@ -54,7 +56,7 @@ class Filled(NamedTuple):
 
 
 def is_outage(problem: HoldfastError) -> bool:
-    """Whether the program should go on without the cache."""
+    """Whether the program should continue without the cache."""
     return problem.reason not in _MISTAKES and not isinstance(problem, ClientUnusableError)
 
 
@@ -69,7 +71,7 @@ class Loads:
         self._probe: asyncio.Task[Reading | None] | None = None
 
     async def read(self, key: bytes, bound_ms: int | None = None) -> Reading | None:
-        """None: the cluster does not answer. One read at a time then finds out whether it is back."""
+        """Reads a key. Returns None during an outage; one read at a time then probes the cluster."""
         if not self.down_until:
             return await self._ask(key, bound_ms)
         client = self._client
@@ -94,7 +96,7 @@ class Loads:
         return found
 
     def failed(self, problem: HoldfastError) -> None:
-        """A read has failed. Raises it if it is a mistake."""
+        """Records a failed read as an outage. Raises the error instead if the program has caused it."""
         was_down, self.down_until = self.down_until, 0.0
         if not is_outage(problem):
             raise problem
@@ -107,7 +109,7 @@ class Loads:
     ) -> Filled:
         """Loads a key that was missing, or waits for the process that does. Raises LoadError.
 
-        missed: the caller's read, which replaces the first one here. If it is outdated, the mark fails.
+        missed: the caller's read, which saves the first one here. If it is outdated, no marker is written.
         """
         for pause in pauses(2 * self._source.timeout_s + 2 * CLAIM_MS / 1000):
             moment = next(self.moments)
@@ -125,7 +127,7 @@ class Loads:
         raise LoadTimeoutError(f"other processes have been loading {key!r} for too long")
 
     async def _mark(self, key: bytes, revision: int) -> int:
-        """The revision of the mark; 0 if the cluster takes no write. Raises ConditionFailedError."""
+        """Writes the marker and returns its revision; 0 during an outage. Raises ConditionFailedError."""
         try:
             return (await self._client.compare_and_set(key, revision, LOADING, ttl_ms=CLAIM_MS)).revision
         except HoldfastError as problem:
@@ -150,7 +152,7 @@ class Loads:
     async def refresh(self, key: bytes, revision: int, load: Load) -> None:
         """Replaces the value of this revision, unless another process does. Raises LoadError, HoldfastError.
 
-        The lease is left to expire, so a failed refresh is not repeated at once by others.
+        The lease is left to expire, so other processes do not repeat a failed refresh immediately.
         """
         lease = b"%b\0%d" % (key, revision)
         value, taken = await self._client.get_many((key, lease), level=Level.LINEARIZABLE)
@@ -161,14 +163,14 @@ class Loads:
                     await self._replace(key, revision, *await load())
 
     async def _replace(self, key: bytes, revision: int, data: bytes | Exception, ttl_ms: int) -> bool:
-        """Whether the key still had the revision."""
+        """Stores the data, or deletes the key if it is not to be cached. False: the key was not changed."""
         try:
             if ttl_ms and isinstance(data, bytes):
                 await self._client.compare_and_set(key, revision, data, ttl_ms=ttl_ms)
             else:
                 await self._client.delete(key, if_revision=revision)
         except HoldfastError as problem:
-            if ttl_ms and problem.reason is Reason.OUT_OF_SPACE:  # others must not wait for the mark
+            if ttl_ms and problem.reason is Reason.OUT_OF_SPACE:  # others must not wait for the marker
                 log.warning("%r cannot be cached: %s", key, problem)
                 return await self._replace(key, revision, b"", 0)
             return False

@@ -13,7 +13,7 @@ from holdfast.types import Level
 
 
 class Decision(NamedTuple):
-    """It is true if the request is allowed. remaining: in this window; retry_after_s: 0 if it is allowed."""
+    """True if the request is allowed; `retry_after_s` is then 0. `remaining` is for this window."""
 
     allowed: bool
     remaining: int
@@ -24,9 +24,9 @@ class Decision(NamedTuple):
 
 
 class RateLimit:
-    """Allows `limit` in `per` seconds for each key, over all processes, also when nodes fail.
+    """Allows `limit` requests in `per` seconds for each key, over all processes, also when nodes fail.
 
-    A window begins with the first request after the last window. The namespace must never evict.
+    A window begins with the first request after the previous one has ended. The namespace must never evict.
     """
 
     def __init__(self, client: Client, *, prefix: str | bytes, limit: int, per: Seconds) -> None:
@@ -36,7 +36,7 @@ class RateLimit:
         self._per_ms = duration_ms(per, "per")
 
     async def take(self, key: Key = "", cost: int = 1) -> Decision:
-        """Counts a request if it fits. Raises HoldfastError if the cluster cannot decide."""
+        """Counts a request if the limit allows it. Raises HoldfastError if the cluster cannot decide."""
         name, cost = full_key(self._prefix, key), count(cost, "cost", self._limit)
         await check_never_evicts(self._client)
         try:

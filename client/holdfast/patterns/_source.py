@@ -1,4 +1,4 @@
-"""Protects what is behind a cache: a circuit breaker, a concurrency limit and a timeout around its calls."""
+"""Protects the database behind a cache with a circuit breaker, a concurrency limit and a timeout."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from holdfast._shared.threads import Threads
 from holdfast.patterns._errors import BadValueError, CircuitOpenError, LoadError, LoadTimeoutError
 
 _loading: contextvars.ContextVar[tuple[Source, ...]] = contextvars.ContextVar("loading", default=())
-"""The sources whose loaders or stores the present code runs in."""
+"""The sources whose `load` or `store` has called the current code."""
 
 
 class Source:
     """The breaker opens for all keys when loads of `failures` different keys have failed in a row.
 
-    It opens for one key when that has failed so often, so one bad row does not stop the others. While it is
-    open, one probe passes in each pause. A success closes it.
+    It opens for one key when that key has failed this often, so one bad row does not stop the others.
+    While it is open, one probe passes in each pause. A success closes it.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Source:
         return max(len(self._failed), self._failed[key]) >= self._failures_max
 
     def refusal(self, key: bytes) -> CircuitOpenError | None:
-        """Why the key may not be loaded now."""
+        """The error to raise if the breaker is open for the key; otherwise None."""
         left_s = (self._probe_at - self._clock_ms()) / 1000
         if key in self._failed and len(self._failed) >= self._failures_max:
             left_s += self._pause_ms / 2000  # or one bad key could take every probe
@@ -57,13 +57,13 @@ class Source:
         )
 
     def lend_slot(self) -> None:
-        """Call it in a task that has a slot. Loads that it causes would otherwise wait for that slot."""
+        """Lets nested loads use the slot of the current task. Otherwise they could wait for it for ever."""
         _loading.set((*_loading.get(), self))
 
     async def load(
         self, key: bytes, function: Callable[[], Any], encode: Callable[[Any], bytes]
     ) -> bytes | Exception:
-        """The encoded value, or an exception that passes. Needs a task of its own. Raises LoadError."""
+        """Returns the encoded value, or an exception in `passes`. Needs its own task. Raises LoadError."""
         slots = asyncio.Semaphore() if self in _loading.get() else self.slots
         self.lend_slot()
         try:

@@ -1,4 +1,4 @@
-"""How cached values are stored: as their serializer makes them, so that any client can read them."""
+"""The stored form of cached values. It is the output of the serializer, so that any client can read them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ BYTES: Final[Serializer[bytes]] = Serializer(_as_bytes, bytes)
 
 
 def stored(serializer: Serializer[V], value: V | None, key: bytes) -> bytes:
-    """Raises BadValueError."""
+    """The stored form of a value. Raises BadValueError."""
     if value is None:
         return ABSENT
     try:
@@ -51,5 +51,5 @@ def stored(serializer: Serializer[V], value: V | None, key: bytes) -> bytes:
 
 
 def value_of(serializer: Serializer[V], data: bytes) -> V | None:
-    """Raises what the serializer raises."""
+    """Decodes a stored value. Exceptions of the serializer pass through."""
     return None if data == ABSENT else serializer.loads(data.removeprefix(ESCAPED))

@@ -20,13 +20,16 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 
 PLAIN, DEFLATED = b"\xffD\x01", b"\xffD\x02"
 DEFLATE_BYTES: Final = range(256, 4097)
-"""Such records are compressed: `reported` mostly repeats `desired`. Large ones must look large to a node."""
+"""Records of these sizes are compressed, because `reported` mostly repeats `desired`.
+
+Larger ones are not: a node estimates its work from the stored size.
+"""
 SECTIONS: Final = ("desired", "reported", "labels")
 HEARD_EVERY_MS: Final = 30_000
-"""A Sync that changes nothing is written only so often."""
+"""A Sync that changes nothing is written at most once in this time."""
 RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
 TRANSIT_MS: Final = 1000
-"""Added to `waited_ms`, for the way of the repeat."""
+"""Added to `waited_ms`, for the time that a retry spends in transit."""
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
 
 
@@ -41,10 +44,10 @@ def _unpacked(value: bytes) -> bytes:
 
 
 class Document:
-    """The document as it was read, at `now_ms`. Changes are kept if `encoded` is written.
+    """A document that was read at `now_ms`. To store changes, write the result of `encoded`.
 
     Attributes:
-        key_revision: 0: there is no document yet.
+        key_revision: the revision of its key; 0 if the document does not exist yet.
     """
 
     def __init__(self, device: str, value: bytes, key_revision: int, now_ms: int) -> None:
@@ -68,7 +71,7 @@ class Document:
         return error(Reason.WRONG_TYPE, message, field="device")
 
     def written_as(self, key_revision: int) -> None:
-        """Gives the last changes their revision."""
+        """Assigns the key's revision to the latest changes, which were stored without one."""
         self.key_revision = key_revision
         for stored in map(self._stored, SECTIONS):
             if revisions := stored.revisions:
@@ -103,14 +106,14 @@ class Document:
             raise self._foreign() from None
 
     def values(self, name: str) -> patches.Json:
-        """Cheaper than `section`."""
+        """The values of a section. This is cheaper than `section`."""
         try:
             return dict(json.loads(self._stored(name).json or "{}"))
         except (ValueError, TypeError, RecursionError):
             raise self._foreign() from None
 
     def revision(self, *names: str) -> int:
-        """The highest of these sections."""
+        """The highest revision of these sections."""
         return max(stored.revisions[-1] if stored.revisions else 0 for stored in map(self._stored, names))
 
     def delta(self) -> patches.Json:
@@ -134,7 +137,7 @@ class Document:
     # ---- points ----
 
     def _tag(self, name: str) -> str:
-        """Tells this section from those of other devices, and of namespaces that count revisions anew."""
+        """Identifies the section, so that points of other sections, devices or deleted documents fail."""
         origin = f"{self.key_revision and self.record.created_ms} {name} {self.device}"
         return base64.urlsafe_b64encode(hashlib.blake2s(origin.encode()).digest())[:6].decode()
 
@@ -156,7 +159,7 @@ class Document:
         return {"point": point, "patch": patches.dumps(patch)}
 
     def confirm(self, since: str) -> None:
-        """Frees what only a device before this point would need."""
+        """Drops the history before this point, which the device has applied."""
         if len(self.record.desired.trail) > TRAIL_MIN:
             self.section("desired").confirm(self._revision_at("desired", since))
 
@@ -167,7 +170,7 @@ class Document:
         return self.record.created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
 
     def hear(self) -> bool:
-        """Notes a contact. Returns whether that alone is worth a write."""
+        """Records a contact of the device. Returns whether the contact alone requires a write."""
         is_due = not self.heard_ms or self.now_ms - self.heard_ms >= HEARD_EVERY_MS
         self.record.heard_ms = self._age_ms
         return is_due
@@ -181,7 +184,7 @@ class Document:
         )
 
     def earlier_answer(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> int | None:
-        """The revision that this request got before. Raises TOO_LATE if it may be forgotten."""
+        """The revision that an earlier attempt returned. Raises TOO_LATE if its receipt may be gone."""
         kept = [each for each in self.record.receipts if each.time_ms >= self._age_ms - RECEIPT_MS]
         latest = next((each for each in reversed(kept) if each.id == receipt.id), None)
         if latest is not None and latest.content == receipt.content:

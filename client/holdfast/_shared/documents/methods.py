@@ -34,10 +34,10 @@ class Store(Protocol):
     now_ms: int
     """The cluster's time at the last answer."""
     elapsed_ms: int
-    """From the start of the call to the last answer."""
+    """The time from the start of the call to the last answer."""
 
     async def ask(self, operation: cache.Operation) -> cache.Result:
-        """Reads are linearizable."""
+        """Executes an operation. Reads are linearizable."""
 
     async def schema(self) -> str:
         """The text at SCHEMA_KEY."""
@@ -63,7 +63,7 @@ async def _read(store: Store, device: str) -> Document:
 
 
 async def _unless_changed(store: Store, document: Document, **kind: Any) -> int:
-    """The revision of a conditional write; 0: another write came first."""
+    """The revision of a conditional write; 0 if another write came first."""
     try:
         return (await store.ask(cache.Operation(key=document.device.encode(), **kind))).revision
     except HoldfastError as problem:
@@ -86,7 +86,7 @@ def _condition(request: Any) -> int | None:
 
 
 def _apply(document: Document, given: dict[str, patches.Json], rules: str, *, replace: bool) -> bool:
-    """Returns whether anything has changed. rules: the schema."""
+    """Applies the patches and checks the schema in `rules`. Returns whether anything has changed."""
     has_changed = False
     for name, patch in given.items():
         section = document.section(name)
@@ -104,7 +104,7 @@ class _Patched(NamedTuple):
 async def _patch(
     store: Store, request: Any, texts: dict[str, str], if_revision: int | None = None, since: str = ""
 ) -> _Patched:
-    """What Update and Sync share. texts: the patch of each section; Sync has an empty one."""
+    """Patches a document, for Update and Sync. texts: the patch of each section; may be empty for Sync."""
     given = {name: patches.patch_of(text, name) for name, text in texts.items() if text}
     rules = await store.schema() if "desired" in given else ""
     while True:
@@ -119,7 +119,7 @@ async def _patch(
         _check_revision(document, [*texts], if_revision)
         before = document.revision(*texts)
         has_changed = _apply(document, given, rules, replace=request.replace)
-        # A repeat always leaves its receipt, because the first attempt may still arrive.
+        # A retry always stores its receipt, because the first attempt may still arrive.
         must_write = has_changed or not document.key_revision or bool(receipt and request.waited_ms)
         if not ("reported" in texts and document.hear()) and not must_write:
             return _Patched(document, before)
@@ -136,7 +136,7 @@ async def _patch(
         except HoldfastError as problem:
             if must_write or problem.reason not in _FULL:
                 raise
-            return _Patched(document, before)  # a full cluster still tells devices their settings
+            return _Patched(document, before)  # a full cluster still sends devices their settings
 
 
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
@@ -227,7 +227,12 @@ async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.De
 
 
 UNARY: Final[dict[str, Callable[[Store, Any], Awaitable[Any]]]] = {
-    "Update": update, "Get": get, "List": list_page, "Sync": sync, "Delete": delete,
-    "GetSchema": get_schema, "SetSchema": set_schema,
-}  # fmt: skip
+    "Update": update,
+    "Get": get,
+    "List": list_page,
+    "Sync": sync,
+    "Delete": delete,
+    "GetSchema": get_schema,
+    "SetSchema": set_schema,
+}
 WRITES: Final = frozenset(("Update", "Sync", "Delete", "SetSchema"))

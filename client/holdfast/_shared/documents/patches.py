@@ -30,7 +30,7 @@ def pointer(path: Iterable[object]) -> str:
 
 
 def printable(text: str) -> str:
-    """The text with escapes for whatever a terminal would not just show."""
+    """The text with its unprintable characters escaped."""
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
@@ -44,7 +44,7 @@ def where(path: Iterable[object]) -> str:
 
 
 class _Twice:
-    """Stands for the value of a name that an object has twice, until `checked` knows its path."""
+    """Marks a duplicate name in an object, so that `checked` can report its path."""
 
 
 def _object(pairs: list[tuple[str, Any]]) -> Json:
@@ -60,7 +60,7 @@ _decode: Final = json.JSONDecoder(object_pairs_hook=_object).decode
 
 
 def parsed(text: str, section: str) -> Json:
-    """The object in a text, as `checked`."""
+    """Parses a JSON object and checks it with `checked`."""
     try:
         value = _decode(text)
     except RecursionError:
@@ -73,7 +73,7 @@ def parsed(text: str, section: str) -> Json:
 
 
 def checked(given: object, section: str) -> Json:
-    """A copy of a mapping that holds only JSON values, and is not too deep."""
+    """Copies a mapping. Checks that it holds only JSON values and is not nested too deeply."""
     if not isinstance(given, Mapping):
         raise wrong_type(
             section, "a dict", given, "json.loads(...)" if isinstance(given, str | bytes) else ""
@@ -117,7 +117,7 @@ def _scalar(value: Any, path: tuple[object, ...]) -> Any:
 
 
 def within_size(text: str, section: str, verb: str = "has") -> str:
-    """Returns the text."""
+    """Checks the size of a text, and returns the text."""
     if (size := len(text.encode())) > BYTES_MAX:
         raise invalid(section, f"{verb} {size} bytes, at most {BYTES_MAX} are allowed")
     return text
@@ -129,7 +129,7 @@ def check_count(count: int, section: str, verb: str = "has") -> None:
 
 
 def patch_of(text: str, section: str) -> Json:
-    """The patch of a request, within all limits."""
+    """Parses the patch of a request and checks all limits."""
     patch = parsed(within_size(text, section), section)
     found = fields(patch)
     check_count(len(found), section)
@@ -145,7 +145,7 @@ def patch_of(text: str, section: str) -> Json:
 
 
 def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
-    """The values that are no objects, and the empty objects, in the order of the document."""
+    """The leaves of a document by path, in order. An empty object is a leaf."""
     found: dict[Path, Any] = {}
     for name, value in document.items():
         if value and type(value) is dict:
@@ -156,7 +156,7 @@ def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
 
 
 def merged(document: object, patch: Json) -> Json:
-    """The document after the patch. Changes neither."""
+    """The document after the patch. Neither argument is changed."""
     result = dict(document) if isinstance(document, Mapping) else {}
     for name, value in patch.items():
         if value is None:
@@ -174,7 +174,7 @@ def put(patch: Json, path: Path, value: Any) -> None:
 
 
 def is_identical(one: Any, other: Any) -> bool:
-    """Python's == would also take true for 1."""
+    """Compares values and their types. With == alone, true would equal 1."""
     return one is other or (one == other and repr(one) == repr(other))
 
 

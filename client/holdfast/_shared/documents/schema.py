@@ -1,7 +1,7 @@
 """Checks desired settings against a JSON Schema, with the library jsonschema-rs.
 
-It runs on a node's event loop, so a schema must not be able to hold it up: nothing is fetched, patterns run
-in linear time, and references may neither recur nor multiply the work.
+The check runs on a node's event loop, so its time must be bounded. Nothing is fetched, patterns run in linear
+time, and references may not be recursive or expand beyond a limit.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from holdfast._shared.protocol.argument_types import invalid
 EXPANDED_VALUES_MAX: Final = 40_000
 EXPANDED_LEVELS_MAX: Final = 128
 CHECK_STEPS_MAX, EXPLAIN_STEPS_MAX = 5_000_000, 20_000
-"""Values of the largest anyOf or oneOf, times those of the settings. Each takes about 0.1 s at worst."""
+"""Steps: values in the largest anyOf or oneOf, times values in the settings. Each limit takes about 0.1 s."""
 _WITH_NAMES: Final = frozenset(
     "properties patternProperties $defs definitions dependentSchemas dependencies".split()  # noqa: SIM905
 )
@@ -29,7 +29,7 @@ _NOTES: Final = frozenset(
     "title description default deprecated readOnly writeOnly examples $comment $schema $id $ref $anchor"  # noqa: SIM905
     " $dynamicAnchor $recursiveAnchor $vocabulary $defs definitions".split()
 )
-"""These may stand beside $ref in any draft."""
+"""Every draft allows these keywords beside $ref."""
 _KEYWORDS: Final = _WITH_NAMES.union(
     _WITH_SCHEMAS,
     "type enum const multipleOf maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength pattern"  # noqa: SIM905
@@ -56,9 +56,9 @@ def _refuse(uri: str) -> NoReturn:
 
 @lru_cache(maxsize=64)
 def compiled(text: str, *, is_new: bool = False) -> tuple[Any, int]:
-    """The validator, and the values in its largest anyOf or oneOf. Raises INVALID.
+    """The validator, and the number of values in its largest anyOf or oneOf. Raises INVALID.
 
-    is_new: likely mistakes are refused too. A stored schema must keep working when more of them are known.
+    is_new: also refuse likely mistakes. A stored schema skips these checks, so that new ones cannot break it.
     """
     try:
         import jsonschema_rs  # only nodes are sure to have it
@@ -118,7 +118,7 @@ def _explained(section: str, value: Any, problem: Any, suffix: str = "") -> Exce
 
 
 def _check_keywords(schema: Any, path: tuple[object, ...], draft: str) -> None:
-    """The standard ignores unknown ones, so a typo or a wrong file would silently accept everything."""
+    """Refuses unknown keywords. The standard ignores them, so a typo would silently accept everything."""
     for at, each in enumerate(schema) if isinstance(schema, list) else ():
         _check_keywords(each, (*path, at), draft)
     for word, inner in schema.items() if isinstance(schema, dict) else ():
@@ -137,8 +137,8 @@ def _check_keywords(schema: Any, path: tuple[object, ...], draft: str) -> None:
 
 
 def _check_references(schema: patches.Json) -> int:
-    """Returns the values in the largest anyOf or oneOf."""
-    waiting: list[tuple[Any, int, int]] = [(schema, 0, 0)]  # with its level, and the choice that it is in
+    """Checks that references stay within limits. Returns the size of the largest anyOf or oneOf."""
+    waiting: list[tuple[Any, int, int]] = [(schema, 0, 0)]  # value, level, enclosing anyOf or oneOf
     for at, (value, level, outer) in enumerate(waiting, 1):
         named = (
             dict(value)

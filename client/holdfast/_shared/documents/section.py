@@ -1,11 +1,11 @@
-"""One section of a document: its values, when each field was set or deleted, and what changed since when.
+"""One section of a document: its values, when each field was set or deleted, and patches for devices.
 
-The *trail* is the earlier revisions of the section from which a patch can be made.
+The *trail* lists the earlier revisions of the section from which a patch can be made.
 
 Invariants:
 - Every field that was deleted after the oldest revision of the trail is remembered.
-- A revision must be *in* the trail, not merely above its start. Shards never use a revision twice, so one
-  from before a deletion of the document, or from a future that a restore has undone, is not mistaken.
+- A revision must be *in* the trail, not merely above its start. Shards never use a revision twice. So the
+  trail cannot contain a revision of a deleted document, or one that a restore has undone.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Section:
         return patch
 
     def _missing_part(self, path: Path) -> Path:
-        """The path up to its first name that is missing. Empty: a newer value stands in its place."""
+        """The path up to its first name that is missing. Empty: a newer value has replaced it."""
         value = self.values
         for depth, name in enumerate(path, 1):
             if name not in value:
@@ -74,7 +74,7 @@ class Section:
         return ()
 
     def patch(self, patch: Json, now_ms: int, *, replace: bool) -> bool:
-        """Returns whether anything has changed. Raises INVALID if the result is beyond a limit."""
+        """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit."""
         values = patches.merged({} if replace else self.values, patch)
         before, after, new = self._fields, patches.fields(values), Stamp(PENDING, now_ms)
         stamps = {
@@ -93,7 +93,7 @@ class Section:
         return True
 
     def confirm(self, revision: int) -> None:
-        """The device has this revision, so it needs no older one."""
+        """Drops the revisions before this one, which the device has applied."""
         if revision == self._last.revision or revision in self._trail:
             self._store(max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
 
