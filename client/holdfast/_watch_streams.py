@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import warnings
 import weakref
 from typing import Any, Final
@@ -35,21 +36,8 @@ from holdfast.watch import Watch, WatchPart
 
 MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points; for nodes that answer no pings
 PROBE_AFTER_S: Final = 0.9  # without a message from the node on any stream
-UNKNOWN_NAMESPACE_ATTEMPTS: Final = 3
+MAP_WAITS_MAX: Final = 3  # for a namespace that the map lacks
 _CALLER: Final = 3  # stack level of the code that dropped the last reference, above `weakref.finalize`
-_RETRIED: Final = frozenset(
-    {
-        Reason.BUSY,
-        Reason.LAGGING,
-        Reason.NO_QUORUM,
-        Reason.NOT_LEADER,
-        Reason.WRONG_SHARD,
-        Reason.CROSS_SHARD,
-        Reason.STOPPED,
-        Reason.DEADLINE,
-        Reason.LEADERSHIP_LOST,
-    }
-)
 
 
 class WatchSubscriptions:
@@ -92,11 +80,11 @@ class WatchSubscriptions:
         keys = (watch.units.places_of(watch.keys) or EVERYWHERE) if whole is None else whole.keys
         shards = self._session.map.overlapping(watch.namespace, keys)
         if not shards:
-            if attempts >= UNKNOWN_NAMESPACE_ATTEMPTS:
+            if attempts >= MAP_WAITS_MAX:
                 watch.fail(self._session.router.missing(watch.namespace))
                 return
             self._session.refresh_map()
-            after = retry.backoff_ms(attempts + 5, 1.0) / 1000
+            after = retry.BACKOFF_MS_MAX / 1000
             self._loop.call_later(after, self._retry_create_parts, watch, whole, attempts + 1)
             return
         if whole is not None:
@@ -177,40 +165,50 @@ class WatchSubscriptions:
         """The node has ended a subscription: subscribes again, unless the failure is permanent."""
         if failure.reason is Reason.COMPACTED and watch.or_snapshot:
             part.point = None
-        elif failure.reason is Reason.UNKNOWN_NAMESPACE and part.attempts < UNKNOWN_NAMESPACE_ATTEMPTS:
-            self._session.refresh_map()
-        elif failure.reason not in _RETRIED:
-            watch.fail(failure)
-            return
+            failure = error(Reason.STOPPED, f"it starts again with a snapshot: {failure}")
         self._session.learn_shards(failure.shards)
-        if failure.reason in {Reason.WRONG_SHARD, Reason.CROSS_SHARD} and not self._has_moved(part, watch):
-            self._session.refresh_map()
-        self._resubscribe(part, watch, str(failure))
+        self._resubscribe(part, watch, failure)
 
     def _has_moved(self, part: WatchPart, watch: Watch) -> bool:
         """Whether the part's keys are now served by another group than the one last asked, or by several."""
         shard = self._session.map.at(watch.namespace, part.keys.start)
         return shard is not None and (shard.group != part.group or not shard.range.covers(part.keys))
 
-    def _resubscribe(self, part: WatchPart, watch: Watch, why: str) -> None:
+    def _resubscribe(self, part: WatchPart, watch: Watch, failure: HoldfastError) -> None:
         """Subscribes again: immediately if the keys have moved, otherwise after a pause, at another
-        replica. why: the subscription has ended.
+        replica. A permanent failure ends the watch.
         """
-        if self._has_moved(part, watch):
-            part.attempts = part.tried = 0
-            self._subscribe(part)
-            return
-        part.attempts += 1
-        part.tried |= 1 << part.node
-        self._session.log.watch_waits(watch.namespace, part.group, part.attempts, why)
         router, now = self._session.router, self._loop.time()
         shard = router.map.at(watch.namespace, part.keys.start)
-        if shard is None or not router.has_untried(shard, now, part.tried):
-            part.tried = 0
-        wait = retry.backoff_ms(part.attempts, 0.5)
-        if shard is not None and router.is_new_group(shard, now):
-            wait = min(wait, retry.NEW_GROUP_WAIT_MS)
-        self._loop.call_later(wait / 1000, self._subscribe, part)
+        attempt = retry.FailedAttempt(
+            reason=failure.reason,
+            outcome=failure.outcome,
+            retry_after_ms=failure.retry_after_ms,
+            is_new_group=shard is not None and router.is_new_group(shard, now),
+            node_is_behind=True,  # a part lies in one shard, so CROSS_SHARD means that two maps differ
+        )
+        part.attempts += 1
+        decision = retry.decide(
+            attempt,
+            attempt=part.attempts,
+            elapsed_ms=0.0,
+            remaining_ms=math.inf,
+            jitter=0.5,
+            policy=retry.PERSISTENT,
+        )
+        if isinstance(decision, retry.GiveUp):
+            watch.fail(failure)
+        elif self._has_moved(part, watch):
+            part.attempts = part.tried = 0
+            self._subscribe(part)
+        else:
+            if isinstance(decision, retry.RetryWithNewMap) or failure.reason is Reason.CROSS_SHARD:
+                self._session.refresh_map()
+            part.tried |= 1 << part.node
+            if shard is None or not router.has_untried(shard, now, part.tried):
+                part.tried = 0
+            self._session.log.watch_waits(watch.namespace, part.group, part.attempts, str(failure))
+            self._loop.call_later(decision.after_ms / 1000, self._subscribe, part)
 
     def on_stream_end(self, stream: WatchStream, parts: list[WatchPart]) -> None:
         """Subscribes the stream's parts elsewhere, from their points."""
@@ -223,14 +221,15 @@ class WatchSubscriptions:
         for part in parts:
             watch = part.held()
             if watch is not None:
-                self._resubscribe(part, watch, stream.why)
+                self._resubscribe(part, watch, error(Reason.STOPPED, stream.why))
 
     def ask_for_proofs(self, now_ms: float, patience_ms: float) -> None:
         """Raises `proven_ms` of the parts soon. Moves those whose replica has long proven nothing."""
         for stream in list(self._streams.values()):
             for part in stream.ask_for_proofs(now_ms, patience_ms):
                 stream.cancel(part)
-                self._resubscribe(part, part.watch, "its replica cannot prove that it is up to date")
+                behind = error(Reason.LAGGING, "its replica cannot prove that it is up to date")
+                self._resubscribe(part, part.watch, behind)
 
     def resume(self, watch: Watch, part: WatchPart) -> None:
         """Subscribes a paused part again: the caller has read enough of its buffer."""

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import grpc
+from holdfast._shared import retry
 from holdfast._shared.network.channels import describe, refusal_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import backup_pb2 as pb
@@ -16,11 +19,12 @@ from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.placement.client import PlacementClient
-from holdfast_cli.placement.connection import TEMPORARY
 
 PATIENCE_TIMEOUTS = 6
-"""A step is repeated for so many times --timeout."""
-PAUSE_S = 0.1
+"""A step is repeated for this many times --timeout."""
+POLICY = replace(
+    retry.PERSISTENT, disk_full_patience_ms=retry.DEFAULT.disk_full_patience_ms, pause_ms_max=500.0
+)
 T = TypeVar("T")
 
 
@@ -35,10 +39,10 @@ class BackupClient(PlacementClient):
 
     async def patiently(self, step: Callable[[int], Awaitable[T]]) -> T:
         """Repeats a step, which gets the number of its attempt, while its failure may pass."""
-        attempt, until = 0, None
+        attempts: retry.Attempts | None = None  # its time starts at the first failure
         while True:
             try:
-                return await step(attempt)
+                return await step(attempts.count if attempts else 0)
             except grpc.aio.AioRpcError as failure:
                 problem = refusal_of(failure) or error(
                     Reason.STOPPED, f"a node does not answer: {describe(failure)}"
@@ -51,11 +55,13 @@ class BackupClient(PlacementClient):
                 )
             except HoldfastError as refusal:
                 problem = refusal
-            until = until or time.monotonic() + PATIENCE_TIMEOUTS * self.timeout_s
-            if problem.reason not in TEMPORARY | {Reason.WRONG_SHARD} or time.monotonic() > until:
-                raise problem
-            await asyncio.sleep(PAUSE_S * min(attempt, 5))
-            attempt += 1
+            now = time.monotonic()
+            deadline = now + PATIENCE_TIMEOUTS * self.timeout_s
+            attempts = attempts or retry.Attempts(POLICY, began=now, deadline=deadline, is_write=True)
+            decision = attempts.failed(problem, now, random.random())
+            if isinstance(decision, retry.GiveUp):
+                raise attempts.error()
+            await asyncio.sleep(decision.after_ms / 1000)
 
     async def repeatable(self, method: str, request: Any) -> Any:
         """Sends a change that does no harm if it takes effect twice."""

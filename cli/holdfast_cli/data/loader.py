@@ -7,6 +7,7 @@ from collections import Counter, deque
 from typing import Final
 
 from holdfast._bulk.many import put_all
+from holdfast._shared.retry import may_pass
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, SomeFailedError
@@ -22,15 +23,8 @@ from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
 BATCHES_IN_FLIGHT: Final = 2
-# The cluster, not the row, is the cause. After so many in a row, further rows would fail too.
+# After this many failures of the cluster in a row, further rows would fail too. Overload does not count.
 FAILURES_MAX: Final = 1000
-_OF_THE_CLUSTER: Final = {
-    Reason.NO_QUORUM,
-    Reason.NOT_LEADER,
-    Reason.DEADLINE,
-    Reason.STOPPED,
-    Reason.DISK_FULL,
-}
 
 
 class LoadStoppedError(Exception):
@@ -123,7 +117,7 @@ class Loader:
             return
         self.counts["refused" if outcome.outcome is Outcome.REFUSED else "unknown"] += 1
         self._problems.add(row.line, outcome.reason.name, explain(outcome))
-        self._failed_in_turn += outcome.reason in _OF_THE_CLUSTER
+        self._failed_in_turn += may_pass(outcome.reason) and outcome.reason is not Reason.BUSY
         is_lasting = outcome.reason in (Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED)
         if is_lasting or outcome.field == "namespace" or self._failed_in_turn >= FAILURES_MAX:
             raise LoadStoppedError(explain(outcome))

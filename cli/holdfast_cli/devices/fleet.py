@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
@@ -14,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from holdfast._session.unary import is_final
+from holdfast._shared import retry
 from holdfast.devices import Changes, Device, Devices
 from holdfast.errors import BusyError, HoldfastError
 
@@ -188,17 +189,18 @@ class Fleet:
             device.is_calling = False
 
     async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
-        failures = 0
+        failures, attempts = 0, retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=True)
         while True:
             try:
                 return await call()
             except HoldfastError as problem:
                 is_told = isinstance(problem, BusyError)
                 failures += not is_told
-                if is_final(problem) or failures > FAILURES_MAX:
+                decision = attempts.failed(problem, now=0.0, jitter=self._rng.random())
+                if isinstance(decision, retry.GiveUp) or failures > FAILURES_MAX:
                     raise
                 self.counts["told_to_wait" if is_told else "errors"] += 1
-                await asyncio.sleep(problem.retry_after_ms / 1000 or self._rng.random())
+                await asyncio.sleep(decision.after_ms / 1000)
 
     async def _for_each(self, devices: Iterable[_Device], act: Callable[[_Device], Awaitable[None]]) -> None:
         waiting, self.done = iter(devices), 0

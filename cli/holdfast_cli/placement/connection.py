@@ -13,6 +13,7 @@ Requests and answers are made in client.py and the modules beside it.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -21,13 +22,13 @@ from typing import Any, Self
 
 import grpc
 import grpc.aio
+from holdfast._shared import retry
 from holdfast._shared.network.channel_pool import ChannelPool
 from holdfast._shared.network.channels import refusal_of
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, Reason
-from holdfast.types import Outcome
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
@@ -35,7 +36,8 @@ from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError
 # How long one endpoint may take to answer a query, or to accept a connection.
 ENDPOINT_TIMEOUT_S = 2.0
 HEDGE_S = 0.5
-LEADER_HINTS_MAX = 4
+# Nodes wait for an election themselves.
+_POLICY = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
 _TLS_FAILED = "cannot be connected to: "
 
 CHANNEL_OPTIONS = (
@@ -47,10 +49,6 @@ CHANNEL_OPTIONS = (
     ("grpc.max_reconnect_backoff_ms", 200),
 )
 
-# A node that refuses a query for one of these reasons may be cut off or behind: another may answer.
-_TRY_ANOTHER = {Reason.NOT_LEADER, Reason.NO_QUORUM, Reason.STOPPED, Reason.BUSY, Reason.LAGGING}
-# The same query may succeed in a moment.
-TEMPORARY = _TRY_ANOTHER | {Reason.DEADLINE, Reason.LEADERSHIP_LOST}
 # Status codes that prove that a change was not applied, when the node attached no error of its own.
 _REFUSALS = {
     grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.ALREADY_EXISTS,
@@ -134,17 +132,18 @@ class PlacementConnection:
 
     async def _follow_leader(self, ask: Callable[[], Awaitable[Any]]) -> Any:
         """Repeats a refused request at the leader that the refusal names."""
-        for _ in range(LEADER_HINTS_MAX):
+        attempts = retry.Attempts(_POLICY, began=0.0, deadline=math.inf, is_write=True)
+        while True:
             try:
                 return await ask()
             except HoldfastError as refusal:
                 has_hint = refusal.reason is Reason.NOT_LEADER and refusal.leader
-                if not has_hint or refusal.outcome is not Outcome.REFUSED:
+                if (
+                    not has_hint
+                    or attempts.failed(refusal, now=0.0, jitter=0.0, has_hint=True) == retry.GiveUp()
+                ):
                     raise
                 self._endpoints = [refusal.leader, *(a for a in self._endpoints if a != refusal.leader)]
-        raise CommandError(
-            f"the leader changed {LEADER_HINTS_MAX} times during this request; try again", EXIT_REFUSED
-        )
 
     async def _ask_each(self, method: str, request: Any) -> Any:
         failures = _Failures()
@@ -228,9 +227,9 @@ class _Failures:
         """Notes a failed query. Raises HoldfastError if other endpoints would refuse it too."""
         refusal = refusal_of(failure)
         if refusal is not None:
-            if refusal.leader or refusal.reason not in _TRY_ANOTHER:
+            if refusal.leader or not retry.may_pass(refusal.reason):
                 raise refusal from None
-            self._refused = refusal
+            self._refused = retry.more_telling(self._refused, refusal)
         elif failure.code() is grpc.StatusCode.UNIMPLEMENTED:
             self._old.append(address)
         else:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
+from holdfast._shared import retry
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import (
@@ -94,7 +95,7 @@ async def wait_until_done(
 
 def _is_temporary(problem: HoldfastError | CommandError) -> bool:
     if isinstance(problem, HoldfastError):
-        return problem.reason in connection.TEMPORARY
+        return retry.may_pass(problem.reason)
     return not isinstance(problem, connection.UnsupportedVerbError)
 
 

@@ -22,7 +22,7 @@ from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import key_bytes, value_bytes
 from holdfast._shared.protocol.wire import Kind, size_of
-from holdfast._shared.retry import is_final
+from holdfast._shared.retry import is_final, may_pass
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
 from holdfast.types import Outcome, PutResult, Reading
 
@@ -107,8 +107,8 @@ async def run_all(
     deadline = loop.time() + timeout_s
     in_flight: deque[asyncio.Future[Answer]] = deque()
     in_flight_bytes = 0
+    deadlines: list[float] = []  # of each operation
     outcomes: list[T | HoldfastError] = []
-    may_repeat = level != WRITE
 
     async def end_first() -> None:
         nonlocal deadline, extend_deadline, in_flight_bytes
@@ -117,14 +117,12 @@ async def run_all(
             if extend_deadline:
                 deadline = loop.time() + timeout_s
         except HoldfastError as failure:
-            if (
-                may_repeat
-                and extend_deadline
-                and failure.reason is Reason.DEADLINE
-                and loop.time() < deadline
-            ):
+            ran_out = loop.time() >= deadlines[len(outcomes)]  # it may report an earlier failure
+            is_late = failure.reason is Reason.DEADLINE or (ran_out and may_pass(failure.reason))
+            if level != WRITE and extend_deadline and is_late and loop.time() < deadline:
                 # Others were answered since: the node is busy with large values.
                 key, kind = operations[len(outcomes)]
+                deadlines[len(outcomes)] = deadline
                 in_flight[0] = _submit(backend, namespace, key, kind, level, deadline - loop.time())
                 return
             outcomes.append(failure)
@@ -140,6 +138,7 @@ async def run_all(
             ):
                 await end_first()
             in_flight.append(_submit(backend, namespace, key, kind, level, deadline - loop.time()))
+            deadlines.append(deadline)
             in_flight_bytes += size
         while in_flight:
             await end_first()

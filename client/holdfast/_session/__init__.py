@@ -2,7 +2,7 @@
 
 How an operation gets from the call to its outcome:
 
-1. `dispatcher.py` numbers it and asks `router.py` for a node: the shard's leader for writes and
+1. `session.py` numbers it and asks `router.py` for a node: the shard's leader for writes and
    linearizable reads, any replica for other reads.
 2. `streams/frames.py` packs it into a frame with the other operations for that node.
 3. If the attempt fails, `retry.py` decides whether and where to try again. `retry_queue.py` holds the
@@ -15,5 +15,5 @@ How an operation gets from the call to its outcome:
 Each answer adds to the session token (`holdfast/token.py`). A read at level SESSION carries the token, and
 only a replica that has applied everything in it may answer.
 
-`session.py` handles the events of the streams in `streams/`, `map_refresh.py` fetches the shard map.
+`session.py` also handles the events of the streams in `streams/`. `map_refresh.py` fetches the shard map.
 """

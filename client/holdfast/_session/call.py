@@ -9,6 +9,7 @@ import asyncio
 from typing import Any, Final
 
 from holdfast._shared.protocol import wire
+from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Level, Outcome, Served
 
@@ -39,20 +40,19 @@ class Call(asyncio.Future[Answer]):
         "alone",
         "attempts",
         "deadline",
+        "failures",
         "frame",
         "group",
         "in_doubt",
         "is_place",
         "key",
         "kind",
-        "last_failure",
         "level",
         "namespace",
         "node",
         "not_after",
         "paced",
         "queued_at",
-        "redirects",
         "sequence",
         "started",
         "table",
@@ -91,12 +91,11 @@ class Call(asyncio.Future[Answer]):
         self.frame: Frame | None = None  # None: not sent in this attempt
         self.attempts = 0  # failed ones
         self.queued_at = 0.0  # when the current attempt began to wait for a frame
-        self.redirects = 0  # hints followed in a row
         self.tried = 0  # bit set of the nodes that failed it
         self.node = 0  # the last node asked
         self.group = 0  # the group that node was asked for
         self.in_doubt = False  # an attempt may have taken effect
-        self.last_failure: HoldfastError | None = None
+        self.failures: Attempts | None = None  # made at the first one, which most calls never have
 
     def encode(self) -> bytes:
         """The call as an operation of its own."""
@@ -115,12 +114,19 @@ class Call(asyncio.Future[Answer]):
         return Outcome.REFUSED if outcome is Outcome.UNKNOWN and wire.only_reads(self.kind) else outcome
 
     def deadline_error(self, connection_failure: str) -> HoldfastError:
-        """The error for a call without an answer. connection_failure: the session's latest one."""
+        """The most telling error for a call without an answer. connection_failure: the session's latest."""
         message = f"no answer within {self.deadline - self.started:g} s"
         if self.frame is not None:
-            return error(Reason.DEADLINE, f"{message} (sent to node {self.node})")
-        cause = self.last_failure or connection_failure
-        return error(Reason.DEADLINE, f"{message} (last failure: {cause})" if cause else message)
+            message += f" (sent to node {self.node})"
+        elif cause := (self.failures and self.failures.last) or connection_failure:
+            message += f" (last failure: {cause})"
+        late = error(
+            Reason.DEADLINE, message, outcome=Outcome.REFUSED if self.frame is None else Outcome.UNKNOWN
+        )
+        if self.failures is None:
+            return late
+        self.failures.note(late)
+        return self.failures.error()
 
 
 class HedgedRead:

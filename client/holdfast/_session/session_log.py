@@ -177,8 +177,8 @@ class SessionLog:
 def _cause(call: Call) -> str:
     if call.frame is not None:
         return f"no answer from node {call.node} for shard {call.group}"
-    if call.last_failure is not None:
-        return _line(str(call.last_failure))
+    if call.failures is not None:
+        return _line(str(call.failures.last))
     return f"not sent to node {call.node} yet"
 
 

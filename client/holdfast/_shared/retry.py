@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import copy
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -27,6 +27,7 @@ BACKOFF_MS_MIN: Final = 10.0
 BACKOFF_MS_MAX: Final = 100.0  # much shorter than an election, so that the new leader is found soon after it
 NEW_GROUP_WAIT_MS: Final = 20.0  # a group that was just created has a leader within tens of ms
 FREE_REDIRECTS: Final = 3  # hints followed without a pause; after that two nodes may be naming each other
+BUSY_MARGIN: Final = 0.1  # of a write's time: a later retry might get no answer, and end as unknown
 NAMESPACE_ATTEMPTS: Final = 2  # the map may be older than the namespace
 
 
@@ -48,6 +49,9 @@ class Policy:
         silence_patience_ms: for nodes that do not answer, counted from the first of these failures in a
             row. The call then fails with NO_QUORUM.
         pause_ms_max: the longest pause between two attempts, unless a node asks for more.
+        always_pauses: no retry starts at once. For callers without a deadline to end a busy loop.
+        busy_spread: the share by which a pause may exceed the time that BUSY names. 0: the node gives each
+            caller a time of its own.
     """
 
     waits_out_busy: bool = True
@@ -58,9 +62,15 @@ class Policy:
     election_patience_ms: float = math.inf
     silence_patience_ms: float = math.inf
     pause_ms_max: float = BACKOFF_MS_MAX
+    always_pauses: bool = False
+    busy_spread: float = 0.5
 
 
 DEFAULT: Final = Policy()
+PERSISTENT: Final = Policy(no_quorum_patience_ms=math.inf, disk_full_patience_ms=math.inf, always_pauses=True)
+"""For work that outlasts an outage, such as a watch."""
+DEVICE: Final = replace(PERSISTENT, pause_ms_max=5000.0, busy_spread=0.0)
+"""For a device that keeps in touch. It pauses longer, because a whole fleet fails together."""
 
 
 class FailedAttempt(NamedTuple):
@@ -244,6 +254,8 @@ def decide(
     if _patience_is_over(failure, elapsed_ms, policy):
         return GiveUp()
     decision = _by_reason(failure, attempt, jitter, budget, policy)
+    if failure.reason is Reason.BUSY and failure.is_write and not failure.is_merging:
+        remaining_ms = (1 - BUSY_MARGIN) * remaining_ms - BUSY_MARGIN * elapsed_ms
     if not isinstance(decision, GiveUp) and decision.after_ms >= remaining_ms:
         return GiveUp()
     return decision
@@ -270,28 +282,30 @@ def _by_reason(  # noqa: C901 - one case for each reason
     wait = backoff_ms(attempt, jitter, policy.pause_ms_max)
     if failure.is_new_group:
         wait = min(wait, NEW_GROUP_WAIT_MS * (0.5 + 0.5 * jitter))
-    next_replica = 0.0 if failure.is_new_group and failure.has_untried else wait
-    redirect = 0.0 if failure.redirects <= FREE_REDIRECTS else wait
+    at_once = wait if policy.always_pauses else 0.0
+    asked_for = failure.retry_after_ms * (1 + policy.busy_spread * jitter)
+    next_replica = at_once if failure.is_new_group and failure.has_untried else wait
+    redirect = at_once if failure.redirects <= FREE_REDIRECTS else wait
     decision: Decision = GiveUp()
     match failure.reason:
         case Reason.CROSS_SHARD if failure.node_is_behind:  # the node will learn of the later group
             decision = RetryOtherNode(wait)
         case Reason.WRONG_SHARD:  # each hint names a later group, so following them ends
-            decision = RetryOtherNode(0.0) if failure.has_hint else RetryWithNewMap(next_replica)
+            decision = RetryOtherNode(at_once) if failure.has_hint else RetryWithNewMap(next_replica)
         case Reason.NOT_LEADER:
             decision = RetryOtherNode(redirect if failure.has_hint else next_replica)
         case Reason.STOPPED:
-            decision = RetryOtherNode(0.0 if attempt <= FREE_REDIRECTS else wait)
+            decision = RetryOtherNode(at_once if attempt <= FREE_REDIRECTS else wait)
         case Reason.LAGGING:  # if all replicas were asked, give them a moment to catch up
-            decision = RetryOtherNode(0.0 if failure.has_untried else wait)
+            decision = RetryOtherNode(at_once if failure.has_untried else wait)
         case Reason.LEADERSHIP_LOST | Reason.DEADLINE | Reason.NO_QUORUM | Reason.DISK_FULL:
             decision = RetryOtherNode(wait)
         case Reason.UNKNOWN_NAMESPACE if attempt <= NAMESPACE_ATTEMPTS:
             decision = RetryWithNewMap(wait)
         case Reason.BUSY if failure.is_merging:
-            decision = RetrySameNode(failure.retry_after_ms * (1 + 0.5 * jitter) or wait)
+            decision = RetrySameNode(asked_for or wait)
         case Reason.BUSY if policy.waits_out_busy and (budget is None or budget.spend()):
-            decision = RetrySameNode(max(wait, failure.retry_after_ms * (1 + 0.5 * jitter)))
+            decision = RetrySameNode(max(wait, asked_for))
         # A defect would repeat itself. A retry is only useful to resolve an unknown outcome.
         case Reason.INTERNAL if _is_unknown_write(failure) and (budget is None or budget.spend()):
             decision = RetrySameNode(wait)
@@ -308,6 +322,7 @@ class Attempts:
     Attributes:
         count: how many have failed.
         in_doubt: one of them may have taken effect.
+        last: the failure of the last one.
     """
 
     def __init__(
@@ -324,7 +339,7 @@ class Attempts:
         self._in_first_round = True
         self._silent_since: float | None = None
         self._silent_ms = 0.0
-        self._last: HoldfastError | None = None
+        self.last: HoldfastError | None = None
         self._telling: HoldfastError | None = None
 
     def failed(self, failure: HoldfastError, now: float, jitter: float, **facts: bool) -> Decision:
@@ -332,7 +347,10 @@ class Attempts:
 
         facts: has_hint, has_untried, is_new_group, is_merging and node_is_behind of `FailedAttempt`.
         """
+        before = self._telling
         self.note(failure)
+        if facts.get("has_hint"):  # a redirect that is followed does not explain what fails after it
+            self._telling = before
         self.count += 1
         self._redirects = self._redirects + 1 if facts.get("has_hint") else 0
         self._in_first_round &= facts.get("has_untried", False)
@@ -363,15 +381,15 @@ class Attempts:
 
     def note(self, failure: HoldfastError) -> None:
         """Records a failure that needs no decision, such as the end of the call's time."""
-        self._last = failure = failure if self._is_write else failure.under(Outcome.REFUSED)
+        self.last = failure = failure if self._is_write else failure.under(Outcome.REFUSED)
         self.in_doubt |= failure.outcome is Outcome.UNKNOWN
         self._telling = more_telling(self._telling, failure)
 
     def error(self) -> HoldfastError:
         """The most telling failure, with an outcome that covers all attempts."""
-        found, last = self._telling, self._last
-        assert found is not None, "an attempt has failed"
-        assert last is not None
+        last = self.last
+        assert last is not None, "an attempt has failed"
+        found = more_telling(self._telling, last)
         if found.outcome is None or (self.in_doubt and not self._policy.repeats_unknown):
             return last  # PREVIOUS_NOT_KEPT: it took effect. Or the one attempt that may have.
         if found.reason is not last.reason:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import AsyncGenerator
 from typing import Any, Final
@@ -11,7 +12,8 @@ from typing import Any, Final
 from grpc import aio
 
 from holdfast._session import unary
-from holdfast._session.dispatcher import Dispatcher
+from holdfast._session.session import Session
+from holdfast._shared import retry
 from holdfast._shared.documents.methods import WRITES
 from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
@@ -20,7 +22,6 @@ log = logging.getLogger("holdfast.devices")
 
 SERVICE: Final = "/holdfast.v1.Devices/"
 MAP_SHARE: Final = 0.002
-RESUME_S, RESUME_S_MAX = 0.1, 5.0
 SAME_FAILURES_MAX: Final = 2
 """A watch that is refused tries once more: a new API token or another node may be accepted."""
 
@@ -28,7 +29,7 @@ SAME_FAILURES_MAX: Final = 2
 class RemoteDevices:
     """`_client.Service` over a session."""
 
-    def __init__(self, session: Dispatcher) -> None:
+    def __init__(self, session: Session) -> None:
         self._session = session
 
     def _leader(self, request: Any) -> int:
@@ -45,21 +46,29 @@ class RemoteDevices:
             return bytes(request.SerializeToString())
 
         data = await unary.call(
-            self._session, SERVICE + method, request.SerializeToString(), timeout_s,
-            node=self._leader(request), repeated=repeated if method in WRITES else None,
-        )  # fmt: skip
+            self._session,
+            SERVICE + method,
+            request.SerializeToString(),
+            timeout_s,
+            node=self._leader(request),
+            repeated=repeated if method in WRITES else None,
+        )
         return getattr(pb, f"Devices{method}Response").FromString(data)
 
     async def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]:
-        session, tried, failures = self._session, set[str](), 0
+        session, tried = self._session, set[str]()
+        attempts: retry.Attempts | None = None  # since the last response
         while True:
             session.check_usable()
-            address = unary.choose(session, tried, self._leader(request))
+            known = unary.addresses(session, self._leader(request))
+            if tried.issuperset(known):
+                tried.clear()
+            address = next(address for address in known if address not in tried)
             stream = session.channels.open_responses(address, SERVICE + "Watch", request.SerializeToString())
             try:
                 with session.streams.probing(address):
                     async for data in stream:
-                        response, failures = pb.DevicesWatchResponse.FromString(data), 0
+                        response, attempts = pb.DevicesWatchResponse.FromString(data), None
                         tried.clear()
                         if response.point != request.since:
                             request.since = response.point
@@ -70,10 +79,14 @@ class RemoteDevices:
             finally:
                 stream.cancel()
             session.check_usable()
-            failures += 1
-            if unary.is_final(failure) and failures >= SAME_FAILURES_MAX:
+            attempts = attempts or retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=False)
+            decision = attempts.failed(failure, now=0.0, jitter=random.random())
+            if not isinstance(decision, retry.GiveUp):
+                pause_ms = decision.after_ms
+            elif attempts.count < SAME_FAILURES_MAX:
+                pause_ms = 0.0
+            else:
                 raise failure
             log.info("the watch of %r resumes: %s", request.device, failure)
             tried.add(address)
-            pause_s = min(RESUME_S * 2 ** min(failures, 10), RESUME_S_MAX) * random.random()
-            await asyncio.sleep(failure.retry_after_ms / 1000 or pause_s)
+            await asyncio.sleep(pause_ms / 1000)

@@ -60,7 +60,7 @@ def test_the_first_write_after_a_suspend_is_in_time(monkeypatch):
             await client.put("k", "1")
             cluster.groups[0].stamp_ms += HOUR_MS
             monkeypatch.setattr("holdfast._session.session.elapsed_ms", lambda: elapsed_ms() + HOUR_MS)
-            monkeypatch.setattr("holdfast._session.dispatcher.elapsed_ms", lambda: elapsed_ms() + HOUR_MS)
+            monkeypatch.setattr("holdfast._session.session.elapsed_ms", lambda: elapsed_ms() + HOUR_MS)
             await client.put("k", "2")
             return len(cluster.nodes[0].operations)
 

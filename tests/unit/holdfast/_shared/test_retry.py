@@ -3,6 +3,7 @@
 import pytest
 from holdfast._shared.retry import (
     BACKOFF_MS_MAX,
+    DEVICE,
     FREE_REDIRECTS,
     NEW_GROUP_WAIT_MS,
     Attempts,
@@ -253,3 +254,26 @@ def test_the_policy_sets_the_longest_pause():
     attempts = attempts_of(Policy(pause_ms_max=5000.0))
     pauses = [attempts.failed(error(Reason.STOPPED, "lost"), 0.0, 1.0).after_ms for _ in range(15)]
     assert max(pauses) == 5000.0
+
+
+def test_a_redirect_that_was_followed_does_not_explain_a_later_deadline():
+    """The leader was found, and it is slow."""
+    attempts = attempts_of(is_write=False)
+    attempts.failed(error(Reason.NOT_LEADER, "ask b", leader="b"), 0.0, 0.0, has_hint=True)
+    attempts.note(error(Reason.DEADLINE, "late"))
+    assert Reason.DEADLINE is attempts.error().reason
+
+
+def test_a_busy_write_is_not_sent_again_just_before_its_deadline():
+    """Without an answer in time, its refusal would become an unknown outcome."""
+    assert GiveUp() == judge(Reason.BUSY, elapsed=4700.0, remaining=300.0, is_write=True)
+    assert GiveUp() != judge(Reason.BUSY, elapsed=4000.0, remaining=1000.0, is_write=True)
+    assert GiveUp() != judge(Reason.BUSY, elapsed=4700.0, remaining=300.0)
+
+
+def test_a_device_never_retries_at_once_and_keeps_to_the_time_it_was_given():
+    """Nodes spread a fleet by giving each device a time of its own."""
+    assert attempts_of(DEVICE).failed(error(Reason.STOPPED, "lost"), 0.0, 0.9).after_ms > 0
+    assert (
+        attempts_of(DEVICE).failed(error(Reason.BUSY, "full", retry_after_ms=900), 0.0, 0.9).after_ms == 900
+    )

@@ -1,0 +1,36 @@
+"""Only `holdfast/_shared/retry.py` says which failures are worth another attempt."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+from holdfast._shared.retry import may_pass
+from holdfast.errors import Reason
+
+from tests.repo.sources import package_files, shown, syntax
+
+# Start of a path -> why it may list such reasons.
+MAY_LIST = {
+    "client/holdfast/_shared/retry.py": "the table",
+    "client/holdfast/_session/router.py": "which failures make it forget a leader; it decides no retry",
+    "cachenode/holdfast_node/rpc/": "calls that a node forwards have rules of their own",
+}
+PASSING = {f"Reason.{reason.name}" for reason in Reason if may_pass(reason)}
+
+
+def lists_of_passing_reasons(path: Path) -> list[str]:
+    """The sets, tuples, lists and patterns that name several reasons that may pass."""
+    return [
+        f"{shown(path)}:{node.lineno}"
+        for node in ast.walk(syntax(path))
+        if isinstance(node, ast.Set | ast.Tuple | ast.List | ast.MatchOr)
+        and len(PASSING.intersection(map(ast.unparse, ast.iter_child_nodes(node)))) > 1
+    ]
+
+
+def test_no_module_keeps_its_own_set_of_retryable_reasons():
+    """Copies come to disagree. Use the table, and put a real difference into `Policy`."""
+    others = [path for path in package_files() if not shown(path).startswith(tuple(MAY_LIST))]
+
+    assert [place for path in others for place in lists_of_passing_reasons(path)] == []
