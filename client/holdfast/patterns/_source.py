@@ -1,77 +1,25 @@
-"""Protects what is behind a cache: a circuit breaker, a concurrency limit and a timeout around its calls."""
+"""Protects the database behind a cache with a circuit breaker, a concurrency limit and a timeout."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
-import inspect
-import queue
-import threading
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
+from holdfast._shared.threads import Threads
 from holdfast.patterns._errors import BadValueError, CircuitOpenError, LoadError, LoadTimeoutError
 
-THREAD_IDLE_S: Final = 60.0
 _loading: contextvars.ContextVar[tuple[Source, ...]] = contextvars.ContextVar("loading", default=())
-"""The sources whose loaders or stores the present code runs in."""
-
-
-class Threads:
-    """Runs plain functions beside the event loop.
-
-    Unlike an executor's, its threads are daemons: a call that hangs does not keep the program from ending.
-    """
-
-    def __init__(self) -> None:
-        self._jobs: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
-        self._idle = threading.Semaphore(0)
-
-    async def call(self, function: Callable[[], Any], ended: Callable[[], None] = lambda: None) -> Any:
-        """Calls a function of either kind. ended: called at its end; a thread outlasts a cancel."""
-        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
-        done: asyncio.Future[tuple[Any, Exception | None]] = loop.create_future()
-
-        def job() -> None:
-            outcome: tuple[Any, Exception | None]
-            try:
-                outcome = context.run(function), None
-            except BaseException as problem:  # noqa: BLE001 - the caller receives it
-                outcome = None, problem if isinstance(problem, Exception) else RuntimeError(repr(problem))
-            self._idle.release()
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(done.set_result, outcome)
-
-        try:
-            if inspect.iscoroutinefunction(function):
-                done.cancel()
-                return await function()
-            self._jobs.put(job)
-            if not self._idle.acquire(blocking=False):
-                threading.Thread(target=self._work, name="holdfast-load", daemon=True).start()
-            result, problem = await asyncio.shield(done)
-            if problem is not None:
-                raise problem
-            return await result if inspect.isawaitable(result) else result
-        finally:
-            done.add_done_callback(lambda _: ended())
-
-    def _work(self) -> None:
-        while True:
-            try:
-                self._jobs.get(timeout=THREAD_IDLE_S)()
-            except queue.Empty:
-                if self._idle.acquire(blocking=False):
-                    return
+"""The sources whose `load` or `store` has called the current code."""
 
 
 class Source:
     """The breaker opens for all keys when loads of `failures` different keys have failed in a row.
 
-    It opens for one key when that has failed so often, so one bad row does not stop the others. While it is
-    open, one probe passes in each pause. A success closes it.
+    It opens for one key when that key has failed this often, so one bad row does not stop the others.
+    While it is open, one probe passes in each pause. A success closes it.
     """
 
     def __init__(
@@ -98,7 +46,7 @@ class Source:
         return max(len(self._failed), self._failed[key]) >= self._failures_max
 
     def refusal(self, key: bytes) -> CircuitOpenError | None:
-        """Why the key may not be loaded now."""
+        """The error to raise if the breaker is open for the key; otherwise None."""
         left_s = (self._probe_at - self._clock_ms()) / 1000
         if key in self._failed and len(self._failed) >= self._failures_max:
             left_s += self._pause_ms / 2000  # or one bad key could take every probe
@@ -109,13 +57,13 @@ class Source:
         )
 
     def lend_slot(self) -> None:
-        """Call it in a task that has a slot. Loads that it causes would otherwise wait for that slot."""
+        """Lets nested loads use the slot of the current task. Otherwise they could wait for it for ever."""
         _loading.set((*_loading.get(), self))
 
     async def load(
         self, key: bytes, function: Callable[[], Any], encode: Callable[[Any], bytes]
     ) -> bytes | Exception:
-        """The encoded value, or an exception that passes. Needs a task of its own. Raises LoadError."""
+        """Returns the encoded value, or an exception in `passes`. Needs its own task. Raises LoadError."""
         slots = asyncio.Semaphore() if self in _loading.get() else self.slots
         self.lend_slot()
         try:
