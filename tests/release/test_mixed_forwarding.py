@@ -89,6 +89,7 @@ def key_of(route: Route, name: str) -> pb.Key:
 
 
 def test_every_unary_call_is_forwarded(route: Route) -> None:
+    """Writes, reads and a failed condition have the same result as at the leader."""
     call, key = route.forwarded, key_of(route, "each")
     first = call("Cache.Put", pb.PutRequest(key=key, put=pb.Put(value=b"1")))
     swap = pb.CompareAndSetRequest(
@@ -108,6 +109,7 @@ def test_every_unary_call_is_forwarded(route: Route) -> None:
 
 
 def test_a_write_with_a_request_id_counts_once_through_either_node(route: Route) -> None:
+    """Each repeat gets the answer of the first call."""
     key = key_of(route, "count")
     now_ms = route.direct("Cache.Get", pb.GetRequest(key=key)).header.stamp_ms
     name = pb.RequestId(session=os.urandom(16), sequence=1, not_after_ms=now_ms + 60_000)
@@ -119,6 +121,7 @@ def test_a_write_with_a_request_id_counts_once_through_either_node(route: Route)
 
 
 def test_a_forwarded_call_has_the_rights_and_the_name_of_its_caller(route: Route) -> None:
+    """The history names the user. A foreign key and a revoked token are refused."""
     call, key = route.forwarded, key_of(route, "authored")
     own = pb.PutRequest(key=key, put=pb.Put(value=b"1"))
     foreign = pb.PutRequest(key=pb.Key(namespace=SHOP, key_text="foreign"), put=pb.Put(value=b"1"))
@@ -130,6 +133,7 @@ def test_a_forwarded_call_has_the_rights_and_the_name_of_its_caller(route: Route
 
 
 def test_device_calls_are_forwarded(route: Route) -> None:
+    """Each method works, a repeated update counts once, and a device cannot set its desired fields."""
     call, lamp = route.forwarded, {"namespace": LAMPS, "device": LAMP}
     schema = json.dumps({"title": route.name, "properties": {"level": {"maximum": 100}}})
     call("Devices.SetSchema", devices_pb2.DevicesSetSchemaRequest(namespace=LAMPS, schema=schema), ADMIN)

@@ -44,6 +44,7 @@ def cluster(backup: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 def test_the_backup_is_described_as_the_release_described_it(
     cluster: ProcessCluster, record: Found, backup: Path
 ) -> None:
+    """`backup list` shows the same facts from the manifest, and `backup verify` accepts the files."""
     (listed,) = command(cluster, f"backup list {backup}")
 
     assert differences(record["backup"], listed, may_grow=True) == {}
@@ -62,6 +63,7 @@ def test_every_key_is_restored(cluster: ProcessCluster, record: Found) -> None:
 
 
 def test_rights_documents_and_cached_values_are_restored(cluster: ProcessCluster, record: Found) -> None:
+    """Old tokens have their old rights, and a device gets what it missed since its old point."""
     found = stored_services.find(cluster, record["saved"]["services"])
 
     for what in ("access", "tokens", "schema", "cached"):
