@@ -11,6 +11,8 @@ placement/, server/ runs nodes, bench/ measures a cluster.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import os
 import signal
@@ -30,6 +32,7 @@ def main() -> None:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(128 + signal.SIGTERM))
     elif signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C while modules load
+    atexit.register(gc.freeze)  # spares every command a last search for garbage among all loaded modules
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # None if it is closed
             stream.reconfigure(encoding="utf-8", errors="backslashreplace")  # as keys and values are stored
