@@ -100,7 +100,8 @@ def test_a_git_url_and_a_wheel_run_a_cluster(tmp_path: Path, wheel: str) -> None
 def pythons(version: str) -> Iterator[str]:
     """The interpreters of a version on this machine."""
     versions = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
-    for found in (shutil.which(f"python{version}"), *versions.glob(f"{version}.*/bin/python")):
+    of_pyenv = versions.glob(f"{version}.*/bin/python") if os.access(versions, os.R_OK) else ()
+    for found in (shutil.which(f"python{version}"), *of_pyenv):
         if (
             found
             and subprocess.run([found, "-c", "import venv"], check=False, capture_output=True).returncode == 0

@@ -168,7 +168,8 @@ class Cluster:
         self.promises = Promises()
         self.network.observe = self.promises.observe
         self.log_limits = log_limits or LogLimits()
-        self.wal_options = wal_options or WalOptions()
+        # The smallest segments that a node accepts, because every restart scans a whole one.
+        self.wal_options = wal_options or WalOptions(segment_bytes=8 << 20)
         members = tuple(range(1, nodes + 1))
         self.groups = dict.fromkeys(groups, members)
         self.agreed: dict[int, dict[int, bytes]] = {group: {} for group in groups}

@@ -17,7 +17,7 @@ from tests.sim.shrink import shrink
 
 SEEDS = 300
 # The schedules of the first test take minutes on a slow machine.
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 
 @pytest.fixture(scope="module")

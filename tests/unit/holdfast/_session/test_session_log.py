@@ -10,6 +10,7 @@ import pytest
 from holdfast import DeadlineError, Level, Reason
 from holdfast._session import session_log
 from holdfast._session.session_log import REPEAT_S_MAX, RepeatLimit
+from holdfast._shared.link import liveness
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster, refusal
 
@@ -77,8 +78,9 @@ def test_a_new_leader_is_no_reason_for_a_warning(lines, monkeypatch):
     assert not any(word in line for line in lines.lines for word in ("customer", "secret"))
 
 
-def test_operations_that_fail_together_share_a_line(lines):
+def test_operations_that_fail_together_share_a_line(lines, monkeypatch):
     """2000 callers that wait for a leader are one event."""
+    monkeypatch.setattr(liveness, "PONG_S", 60)  # the node shares its loop with all these callers
 
     async def run():
         async with ScriptedCluster() as cluster, holdfast.connect(cluster.endpoints, timeout_s=60) as client:

@@ -267,6 +267,7 @@ def test_many_refusals_fetch_one_map():
 
             node.script = bare
             await asyncio.gather(*(client.put(f"a{n}", "1") for n in range(100)))
+            await until(lambda: any(n.maps_asked for n in cluster.nodes))  # the repeats do not wait for it
             return sum(n.maps_asked for n in cluster.nodes)
 
     assert asyncio.run(run()) == 1

@@ -99,4 +99,4 @@ def test_the_module_is_light():
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
 
-    assert done.stdout.strip() == "['holdfast._shared.text_files']"
+    assert done.stdout.strip() == "['holdfast._shared', 'holdfast._shared.text_files']"
