@@ -49,7 +49,6 @@ def pytest_collection():
     finally:
         gc.collect()
         gc.freeze()
-        gc.set_threshold(20_000)  # simulated clusters make many objects and few cycles
         gc.enable()
 
 
