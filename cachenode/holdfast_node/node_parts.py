@@ -49,24 +49,23 @@ from holdfast_node.network.listener import PortInUseError
 from holdfast_node.node import addresses as address_book
 from holdfast_node.node import initial_cluster, outdated_copy
 from holdfast_node.node.access_sync import AccessSync, stored_table
+from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.load_figures import LoadFigures
+from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_stats import NodeStats
-from holdfast_node.rpc import convert, reflection
-from holdfast_node.rpc.access import pages
-from holdfast_node.rpc.access.callers import NodeProofs
+from holdfast_node.requests.caller import NodeProofs
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc import convert, pages, reflection
 from holdfast_node.rpc.backup.service import BackupService
-from holdfast_node.rpc.cache_service import CacheService
+from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.device_port.calls import Handlers
 from holdfast_node.rpc.device_port.supervisor import DevicePort
-from holdfast_node.rpc.devices.service import DevicesService
-from holdfast_node.rpc.forward import Forwarder
-from holdfast_node.rpc.interceptors import Guard
+from holdfast_node.rpc.devices_service import DevicesService
+from holdfast_node.rpc.handlers import Guard
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
 from holdfast_node.rpc.placement.leader import LeaderCalls
-from holdfast_node.rpc.placement.moved_nodes import AddressUpdates
 from holdfast_node.rpc.placement.service import PlacementService
-from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
@@ -136,7 +135,7 @@ class NodeParts:
             config, installed_version(), self._driver, self._transport, self._core, tls, self._gate
         )
         self._metrics = Metrics(self._traffic, self._node)
-        self._served = ServiceContext(
+        self._served = NodeContext(
             cluster_id=config.cluster_id,
             node=config.node,
             routing=self._core.routing,

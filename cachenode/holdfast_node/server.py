@@ -43,9 +43,9 @@ from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
+from holdfast_node.node import joining
 from holdfast_node.node_parts import NodeParts
 from holdfast_node.node_stats import INSECURE
-from holdfast_node.rpc.placement import joining
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ import grpc
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import cache_pb2_grpc, placement_pb2_grpc, types_pb2
 
-# Metadata with which a node does not forward a call (rpc/forward.py).
+# Metadata with which a node does not forward a call (node/forwarder.py).
 ASK_HERE = (("holdfast-forwarded", "1"),)
 TIMEOUT_S = 10.0
 SESSION_ID_BYTES = 16

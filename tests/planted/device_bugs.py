@@ -21,7 +21,7 @@ EDITS = {
         METHODS, "device.encode(), get=cache.Get()", "device.encode(), get={'level': 'LEVEL_ANY'}"
     ),
     "deaf-after-split": Edit(
-        "holdfast_node.rpc.devices.signals", "self.is_over = True\n        self.set()", "pass"
+        "holdfast_node.devices.signals", "self.is_over = True\n        self.set()", "pass"
     ),
 }
 FAULTS = {

@@ -1,7 +1,7 @@
 """Looks up the identity and rights of callers in this node's copy of the access table.
 
 Invariant: a node that may be in a cluster with rights, and has no copy, serves nobody until it gets one.
-node/access_sync.py keeps the copy current. rpc/access/callers.py finds out who is calling.
+node/access_sync.py keeps the copy current. requests/caller.py finds out who is calling.
 """
 
 from __future__ import annotations

@@ -162,7 +162,7 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # gr
         """The present status."""
         status = self._statuses.get(request.service)
         if status is None:
-            context.set_code(grpc.StatusCode.NOT_FOUND)  # not `abort`: see rpc/interceptors.py
+            context.set_code(grpc.StatusCode.NOT_FOUND)  # not `abort`: see rpc/handlers.py
             context.set_details(f"no service {request.service!r:.200} here")
         return health_pb2.HealthCheckResponse(status=status)
 

@@ -27,9 +27,9 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.op import SCAN, Op
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.unsent import STALLED_S
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.service_context import ServiceContext
-from holdfast_node.rpc.stream.unsent import STALLED_S
 from holdfast_node.rpc.text import event_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
@@ -50,7 +50,7 @@ _EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 class WatchService:
     """Handlers of Watch."""
 
-    def __init__(self, served: ServiceContext) -> None:
+    def __init__(self, served: NodeContext) -> None:
         self._served = served
 
     def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
@@ -84,7 +84,7 @@ class _Watch:
 class WatchStream:
     """Serves one stream; `run` ends with it."""
 
-    def __init__(self, served: ServiceContext, context: Any) -> None:
+    def __init__(self, served: NodeContext, context: Any) -> None:
         self._served = served
         self._context = context
         self._caller = served.caller(context)

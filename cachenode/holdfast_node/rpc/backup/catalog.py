@@ -25,11 +25,11 @@ from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Refusal, ids
 from holdfast_node.placement.commands import SetPlanning
 from holdfast_node.placement.policies.node_choice import new_namespace
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc.convert import invalid
 from holdfast_node.rpc.placement import convert
 from holdfast_node.rpc.placement.access_service import SPREAD_S, AccessWriter
 from holdfast_node.rpc.placement.leader import Handler, Leading
-from holdfast_node.rpc.service_context import ServiceContext
 
 ALL_NODES_S = 3.0
 ENTRY_BYTES = 256 << 10
@@ -49,7 +49,7 @@ def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
 class CatalogCalls:
     """Handlers of these methods."""
 
-    def __init__(self, served: ServiceContext, writer: AccessWriter) -> None:
+    def __init__(self, served: NodeContext, writer: AccessWriter) -> None:
         self._served = served
         self._writer = writer
 

@@ -16,12 +16,12 @@ from holdfast_raft.errors import RaftError
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.node import NodeCore
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.access.methods import authorize
 from holdfast_node.rpc.backup.catalog import CatalogCalls, own_restore
 from holdfast_node.rpc.callbacks import caught_up, result_of
 from holdfast_node.rpc.placement.access_service import AccessWriter
-from holdfast_node.rpc.service_context import ServiceContext
+from holdfast_node.rpc.rights import authorize
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.shard import Shard
 
@@ -36,7 +36,7 @@ PROPOSAL_S = 10.0
 class BackupService:
     """Handlers of Backup."""
 
-    def __init__(self, served: ServiceContext, core: NodeCore, writer: AccessWriter) -> None:
+    def __init__(self, served: NodeContext, core: NodeCore, writer: AccessWriter) -> None:
         self._served = served
         self._core = core
         self._catalog = CatalogCalls(served, writer)

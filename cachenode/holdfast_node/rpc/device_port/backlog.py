@@ -14,7 +14,7 @@ from typing import Final
 
 from holdfast.errors import HoldfastError
 
-from holdfast_node.rpc.devices.admission import BATCH_MAX, ReturnTimes
+from holdfast_node.requests.admission import BATCH_MAX, ReturnTimes
 
 WINDOW: Final = 2 * BATCH_MAX
 """Calls that wait in the node: its next batch is always there."""

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple, NoReturn
 
 import grpc
 
+from holdfast_node.requests.admission import on_start
 from holdfast_node.rpc.device_port.link import Link
-from holdfast_node.rpc.devices.admission import on_start
 from holdfast_node.rpc.errors import Metadata
-from holdfast_node.rpc.interceptors import Guard
+from holdfast_node.rpc.handlers import Guard
 from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 
 log = logging.getLogger(__name__)

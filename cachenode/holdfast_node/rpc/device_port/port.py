@@ -117,7 +117,7 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
         try:
             return await context.abort(*status)  # type: ignore[no-any-return]  # it always raises
         finally:
-            del context  # see rpc/interceptors.py
+            del context  # see rpc/handlers.py
 
     async def _answered(self, method: str, request: bytes, context: Any) -> NodeFrame.Answer:
         """The last answer. Writes those before it. Raises BUSY."""

@@ -19,9 +19,9 @@ from holdfast_node.access.table import NAMESPACE, ROLE, TOKEN, USER, Rows
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.access_sync import AccessSync
 from holdfast_node.placement.commands import ChangeAccess
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc.placement.leader import Handler, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
-from holdfast_node.rpc.service_context import ServiceContext
 
 SERVICE = "holdfast.v1.Access"
 SPREAD_S = 1.0
@@ -74,7 +74,7 @@ class AccessWriter:
 class AccessService:
     """Handlers of Access."""
 
-    def __init__(self, served: ServiceContext, writer: AccessWriter) -> None:
+    def __init__(self, served: NodeContext, writer: AccessWriter) -> None:
         self._served = served
         self._writer = writer
 

@@ -14,6 +14,7 @@ from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
+from holdfast_node.node.forwarder import was_forwarded
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
@@ -26,11 +27,10 @@ from holdfast_node.placement.policies.node_choice import new_namespace
 from holdfast_node.placement.policies.planner import propose
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.placement.stored import labels_of
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.forward import was_forwarded
 from holdfast_node.rpc.placement import convert as placement_convert
 from holdfast_node.rpc.placement.leader import Handler, LeaderCalls, Leading
-from holdfast_node.rpc.service_context import ServiceContext
 
 LIST_TIMEOUT_S = 1.0
 REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
@@ -43,7 +43,7 @@ BY_ADMIN = "requested by an administrator"
 class PlacementAdmin:
     """Handlers of these methods."""
 
-    def __init__(self, served: ServiceContext, core: NodeCore, leader: LeaderCalls) -> None:
+    def __init__(self, served: NodeContext, core: NodeCore, leader: LeaderCalls) -> None:
         self._served = served
         self._core = core
         self._leader = leader

@@ -26,6 +26,7 @@ from holdfast.types import Outcome
 from holdfast.v1 import access_pb2, backup_pb2, placement_pb2
 from holdfast_raft.errors import NoQuorum, NotLeader, RaftError, Stopped, Unknown
 
+from holdfast_node.node.forwarder import Forwarder, was_forwarded
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.commands import Command
@@ -33,10 +34,9 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import PlacementController
 from holdfast_node.placement.policies.reported_loads import Loads
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc.callbacks import result_of
-from holdfast_node.rpc.forward import Forwarder, was_forwarded
 from holdfast_node.rpc.placement import convert as placement_convert
-from holdfast_node.rpc.service_context import ServiceContext
 
 _METHODS = {
     method.name: method
@@ -74,7 +74,7 @@ Handler = Callable[[Leading, Any], Awaitable[Any]]
 class LeaderCalls:
     """See the module docstring."""
 
-    def __init__(self, served: ServiceContext, core: NodeCore, forwarder: Forwarder) -> None:
+    def __init__(self, served: NodeContext, core: NodeCore, forwarder: Forwarder) -> None:
         self._served = served
         self._core = core
         self._forwarder = forwarder

@@ -18,15 +18,15 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_raft.status import GroupStatus, Role
 
 from holdfast_node import limits
+from holdfast_node.node.forwarder import Forwarder, was_forwarded
 from holdfast_node.node.node import NodeCore
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.forward import Forwarder, was_forwarded
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
-from holdfast_node.rpc.service_context import ServiceContext
 from holdfast_node.shard.figures import ShardFigures
 
 HOT_KEYS_MAX = 1000
@@ -53,9 +53,7 @@ class Cluster(Protocol):
 class PlacementService:
     """Handlers of Placement."""
 
-    def __init__(
-        self, served: ServiceContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder
-    ) -> None:
+    def __init__(self, served: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
         self._served = served
         self._cluster = cluster
         self._core = core

@@ -23,9 +23,9 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import StoreLevelOrder
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.commands import RaiseLevel
+from holdfast_node.requests.context import NodeContext
 from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
-from holdfast_node.rpc.service_context import ServiceContext
 
 STORE_S = 4.0
 """How long the nodes may take to store the level."""
@@ -39,7 +39,7 @@ class UpgradeCalls:
 
     def __init__(
         self,
-        served: ServiceContext,
+        served: NodeContext,
         core: NodeCore,
         leader: LeaderCalls,
         nodes: Callable[[], Sequence[NodeView]],

@@ -14,8 +14,8 @@ from holdfast.types import Level
 
 from holdfast_node import limits
 from holdfast_node.cache.op import Op
-from holdfast_node.rpc.stream.answers import WAIT_SHARE
-from holdfast_node.rpc.stream.unsent import SHARED, Unsent
+from holdfast_node.requests.answers import WAIT_SHARE
+from holdfast_node.requests.unsent import SHARED, Unsent
 from holdfast_node.shard.answer_size import answer_bytes, answers_values, too_large
 from holdfast_node.shard.reads import EVERYTHING, Read, ReadAnswer
 from holdfast_node.shard.shard import Shard

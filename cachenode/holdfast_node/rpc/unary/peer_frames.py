@@ -14,9 +14,9 @@ from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.rpc.forward import Forwarder
-from holdfast_node.rpc.service_context import ServiceContext
-from holdfast_node.rpc.unary.peer_calls import PeerCalls, PeerStream, StreamLost
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.peer_links import PeerCalls, PeerStream, StreamLost
 
 OPERATIONS_MAX = 256
 DIAL_S = 0.5
@@ -43,7 +43,7 @@ class _Frame:
 class PeerFrames(PeerCalls):
     """For requests without a session token."""
 
-    def __init__(self, forwarder: Forwarder, served: ServiceContext) -> None:
+    def __init__(self, forwarder: Forwarder, served: NodeContext) -> None:
         super().__init__(forwarder, served.now)
         self._served = served
         self._grpc_until: dict[str, float] = {}

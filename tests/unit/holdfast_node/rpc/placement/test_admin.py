@@ -16,9 +16,9 @@ from holdfast.types import Outcome
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.forward import FORWARDED_KEY, Forwarder
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_raft.errors import NoQuorum, NotLeader, RaftError, Stopped

@@ -11,7 +11,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.rpc.stream.unsent import Unsent
+from holdfast_node.requests.unsent import Unsent
 from holdfast_node.rpc.unary.answer_room import hold_answer, read_one, set_aside
 from holdfast_node.shard.reads import ReadAnswer
 

@@ -1,0 +1,41 @@
+"""Who may call which method: a right on the key of a document, or DEVICE for the caller's own."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from holdfast_node.requests.caller import Caller
+
+
+def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool:
+    """Raises HoldfastError. Returns whether the caller is only let in as the device."""
+    act = f"Devices/{method}"
+    grants = caller.grants(act)
+    rights, name = grants.to_keys(namespace), getattr(request, "device", getattr(request, "prefix", ""))
+    may_read, may_write = (name.encode().startswith(prefixes) for prefixes in rights)
+    is_permitted = {
+        "Get": may_read, "List": may_read, "Watch": may_read, "Update": may_write, "Delete": may_write,
+        "Sync": may_read and may_write, "GetSchema": any(rights), "SetSchema": grants.administers(namespace),
+    }[method]  # fmt: skip
+    if is_permitted:
+        return False
+    is_own = name == caller.name and grants.is_device_in(namespace)
+    field = _beyond_a_device(method, request) if is_own else "device"
+    if not field:
+        return True
+    what = f"{field} of {name!r}" if field != "device" else repr(name) if name else "all devices"
+    refusal = caller.denied(
+        f"call {act} for {what} in namespace {namespace[:80]!r}",
+        {"act": act, "namespace": namespace[:80], "keys": [name.encode()]},
+    )
+    refusal.field = field
+    raise refusal
+
+
+def _beyond_a_device(method: str, request: Any) -> str:
+    """What the request names that a device may not use; empty: nothing."""
+    if method == "Update":
+        return "desired" if request.desired else "labels" if request.labels else ""
+    if method == "Watch":
+        return "labels" if request.section == "labels" else ""
+    return "" if method in {"Get", "Sync"} else "device"

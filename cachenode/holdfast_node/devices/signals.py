@@ -1,0 +1,158 @@
+"""Wakes the watch of a device when its key may have changed, on this node or another one.
+
+A signal carries no data. The watch reads the document again, so a signal too many does no harm, and one
+that ends is simply replaced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import random
+from collections.abc import AsyncIterator, Iterator
+from typing import Final
+
+import grpc
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc.watch_service import WATCHES_PER_STREAM_MAX
+from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.watcher import WatchSlice
+
+BEHIND_MS: Final = 3000
+"""A replica that cannot prove to be younger may be cut off. Its signals then fire every few seconds."""
+PROBE_S: Final = 5.0
+
+
+class Signal(asyncio.Event):
+    """Is set after each change of the key. is_over: no longer."""
+
+    is_over = False
+
+    def end(self) -> None:
+        self.is_over = True
+        self.set()
+
+
+class Signals:
+    """The signals of a node."""
+
+    def __init__(self, served: NodeContext, forwarder: Forwarder) -> None:
+        self._served, self._forwarder = served, forwarder
+        self._remotes: list[_Remote] = []
+
+    def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
+        """The signal fires once it is in place. Raises HoldfastError."""
+        served, units = self._served, self._served.routing.hashed_by(namespace)
+        place = key if units is None else units.placed(key)
+        found = served.routing.locate(namespace, place)
+        if not isinstance(found, HoldfastError):
+            return self._local(found, place)
+        if not found.shards:
+            raise found
+        nodes = [replica.node for replica in found.shards[0].replicas if served.is_connected(replica.node)]
+        if not nodes:
+            raise error(Reason.NO_QUORUM, "this node reaches no replica of the device's shard")
+        address = served.address_of(random.choice(nodes))
+        self._remotes = [remote for remote in self._remotes if not remote.is_over]
+        remote = next((each for each in self._remotes if each.address == address and each.has_room), None)
+        if remote is None:
+            self._remotes.append(remote := _Remote(address, self._forwarder))
+        return remote.open(namespace, key)
+
+    @contextlib.contextmanager
+    def _local(self, shard: Shard, place: bytes) -> Iterator[Signal]:
+        signal, loop = Signal(), asyncio.get_running_loop()
+
+        def deliver(part: WatchSlice) -> None:
+            loop.call_soon(watcher.taken, part.size_bytes)
+            if part.cancelled is not None:
+                signal.end()
+            elif part.events or (age_ms := shard.proven_age_ms()) is None or age_ms > BEHIND_MS:
+                signal.set()
+
+        keys = KeyRange(place, place + b"\0")
+        watcher = shard.hub.subscribe(keys, deliver, point=None, keys_only=True, now=self._served.now())
+        signal.set()
+        try:
+            yield signal
+        finally:
+            shard.hub.cancel(watcher)
+
+
+class _Remote:
+    """One stream of watches to another node. It ends with the last of them."""
+
+    def __init__(self, address: str, forwarder: Forwarder) -> None:
+        self.address = address
+        self.is_over = False
+        self._signals: dict[int, Signal] = {}
+        self._unproven: set[int] = set()
+        self._numbers = itertools.count(1)
+        self._requests: asyncio.Queue[pb.WatchRequest] = asyncio.Queue()
+        self._task = asyncio.create_task(self._run(forwarder))
+        self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
+
+    @property
+    def has_room(self) -> bool:
+        return len(self._signals) < WATCHES_PER_STREAM_MAX
+
+    @contextlib.contextmanager
+    def open(self, namespace: str, key: bytes) -> Iterator[Signal]:
+        number = next(self._numbers)
+        signal = self._signals[number] = Signal()
+        start = pb.WatchStart(
+            namespace=namespace, range=pb.KeyRange(start=key, end=key + b"\0"), keys_only=True
+        )
+        self._requests.put_nowait(pb.WatchRequest(watch=number, start=start, packed=True))
+        try:
+            yield signal
+        finally:
+            del self._signals[number]
+            self._requests.put_nowait(pb.WatchRequest(watch=number, cancel=pb.WatchCancel()))
+            if not self._signals:
+                self.is_over = True
+                self._task.cancel()
+                self._timer.cancel()
+
+    def _probe(self) -> None:
+        for number in self._unproven & self._signals.keys():
+            self._signals[number].end()
+        self._unproven = set(self._signals)
+        self._requests.put_nowait(pb.WatchRequest(probe=pb.WatchProbe(id=1)))
+        self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
+
+    async def _run(self, forwarder: Forwarder) -> None:
+        async def requests() -> AsyncIterator[bytes]:
+            while not self.is_over:
+                yield (await self._requests.get()).SerializeToString()
+
+        call = forwarder.channel(self.address).stream_stream(wire.WATCH)(
+            requests(), metadata=forwarder.metadata()
+        )
+        try:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                async for data in call:
+                    first = pb.WatchResponse.FromString(data)
+                    for response in (first, *first.also):
+                        self._take(response)
+        finally:
+            self.is_over = True
+            call.cancel()
+            for signal in self._signals.values():
+                signal.end()
+
+    def _take(self, response: pb.WatchResponse) -> None:
+        signal = self._signals.get(response.watch)
+        if response.started or (response.probe and response.age_ms <= BEHIND_MS):
+            self._unproven.discard(response.watch)
+        if signal is not None and response.HasField("cancelled"):
+            signal.end()
+        elif signal is not None and (response.started or response.events):
+            signal.set()

@@ -1,0 +1,96 @@
+"""What all gRPC services of a node share: its identity, its shards, its counters and clocks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from holdfast.errors import Reason, error
+from holdfast.token import FIRST_INCARNATION
+from holdfast.units import HASH_BYTES
+
+from holdfast_node.access.gate import Gate
+from holdfast_node.access.table import AccessTable
+from holdfast_node.monitoring.metrics import Traffic
+from holdfast_node.node.shard_routing import Routing
+from holdfast_node.requests.caller import Caller, NodeProofs
+from holdfast_node.shard.shard import Shard
+
+FORMING_S = 2.0
+"""How long a request waits for the first election of a new cluster."""
+
+
+@dataclass(slots=True)
+class NodeContext:
+    """The node that the services belong to.
+
+    Attributes:
+        cluster_id, node: identify the node in responses.
+        routing: the shard map and the local replicas of shards.
+        traffic: counters of requests, responses and errors.
+        now: monotonic seconds; all deadlines use this clock.
+        wall_ms: wall clock in ms, used only for groups that have no clock of their own yet.
+        address_of: the gRPC address of a node; empty if unknown.
+        is_connected: whether this node has a connection to the given node.
+        closing: the node is shutting down and refuses new requests with STOPPED.
+        feature_level: the active one.
+        incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
+        gate, node_proofs: decide who may do what.
+        direct_address: where clients reach the direct port; empty: it is closed.
+        direct_port_at: that port of the node with a gRPC address; 0: not known.
+    """
+
+    cluster_id: str
+    node: int
+    routing: Routing[Shard]
+    traffic: Traffic
+    now: Callable[[], float]
+    wall_ms: Callable[[], int]
+    address_of: Callable[[int], str]
+    closing: bool = False
+    is_connected: Callable[[int], bool] = lambda _: True
+    feature_level: int = 0
+    incarnation: int = FIRST_INCARNATION
+    gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
+    node_proofs: NodeProofs = field(default_factory=NodeProofs)
+    direct_address: str = ""
+    direct_port_at: Callable[[str], int] = lambda _: 0
+    _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def caller(self, context: Any) -> Caller:
+        """The caller of a gRPC call."""
+        return Caller(self.gate, context, self.node_proofs)
+
+    def key_offset(self, namespace: str) -> int:
+        """How many bytes of a place come before its key."""
+        return 0 if self.routing.hashed_by(namespace) is None else HASH_BYTES
+
+    def set_cluster(self, feature_level: int, incarnation: int) -> None:
+        """Applies what the placement group has published."""
+        self.feature_level, self.incarnation = feature_level, incarnation
+        self._has_formed.set()
+
+    async def formed(self) -> None:
+        """Waits until the node knows the incarnation and the rights of its cluster. Raises NO_QUORUM."""
+        if self.incarnation and self.gate.is_known.is_set():
+            return
+        try:
+            async with asyncio.timeout(FORMING_S):
+                await self.gate.is_known.wait()
+                if not self.incarnation:
+                    await self._has_formed.wait()
+        except TimeoutError:
+            message = "the cluster is new and waits for a majority of its first nodes: start them"
+            if self.incarnation:
+                message = "this node waits for the rights from the placement group: start a majority of it"
+            raise error(Reason.NO_QUORUM, message) from None
+
+    def stamp_ms(self, shard: Shard) -> int:
+        """The group's time, on which `not_after` is based.
+
+        A new group has no clock until its first leader has learned the time of a majority. That clock will
+        start close to this node's wall clock.
+        """
+        return shard.stamp_ms() or self.wall_ms()

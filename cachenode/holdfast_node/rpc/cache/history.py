@@ -1,0 +1,86 @@
+"""Cache.History: searches the change history of a shard for one key, in steps that do not block the node."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from holdfast.errors import HoldfastError, Reason
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.keyspace.bucket import HEADER
+from holdfast_node.cache.keyspace.history import EXPIRED, author_of, event_of
+from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.op import GET, Op
+from holdfast_node.node.forwarder import Forwarder, was_forwarded
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc import convert
+from holdfast_node.rpc.callbacks import caught_up
+from holdfast_node.shard.shard import Shard
+
+CHANGES_DEFAULT, CHANGES_MAX = 20, 1000
+EVENTS_A_STEP = 10_000
+TIMEOUT_S = 5.0
+
+
+class HistoryCalls:
+    """The handler of the method."""
+
+    def __init__(self, served: NodeContext, forwarder: Forwarder) -> None:
+        self._served = served
+        self._forwarder = forwarder
+        self._one_at_a_time = asyncio.Lock()  # each search holds a list of all events
+
+    async def history(self, request: pb.HistoryRequest, context: Any) -> Any:
+        served, namespace = self._served, request.key.namespace or DEFAULT_NAMESPACE
+        await served.formed()
+        key = request.key.key or request.key.key_text.encode()
+        served.caller(context).check(namespace, Op(0, GET, key), 0)
+        if not 0 < len(key) <= limits.KEY_BYTES_MAX:
+            raise convert.invalid("key", f"must have 1..{limits.KEY_BYTES_MAX} bytes, has {len(key)}")
+        if request.limit > CHANGES_MAX:
+            raise convert.invalid("limit", f"may be {CHANGES_MAX}, is {request.limit}")
+        units = served.routing.hashed_by(namespace)
+        place = key if units is None else units.placed(key)
+        shard = served.routing.locate(namespace, place)
+        if not isinstance(shard, HoldfastError):
+            async with self._one_at_a_time:
+                return await _search(shard, key, place, request.limit or CHANGES_DEFAULT)
+        if shard.reason is Reason.WRONG_SHARD and not was_forwarded(context.invocation_metadata()):
+            for replica in (replica for entry in shard.shards for replica in entry.replicas):
+                if served.is_connected(replica.node):
+                    return await self._forwarder.call(
+                        replica.address, "/holdfast.v1.Cache/History", request, pb.HistoryResponse.FromString,
+                        timeout_s=TIMEOUT_S, is_write=False,
+                    )  # fmt: skip
+        raise shard
+
+
+async def _search(shard: Shard, key: bytes, place: bytes, limit: int) -> pb.HistoryResponse:
+    await caught_up(shard)
+    response, size = pb.HistoryResponse(oldest_revision=shard.state.oldest_revision), 0
+    for events, _ in reversed(shard.state.history()):
+        while events:
+            found = [change for change in events[-EVENTS_A_STEP:] if change[1] == place]
+            del events[-EVENTS_A_STEP:]
+            for change in reversed(found):
+                if len(response.changes) >= limit or size >= limits.MIB:
+                    response.more = True
+                    return response
+                response.changes.append(_message(key, change))
+                size += change[5]
+            await asyncio.sleep(0)
+    return response
+
+
+def _message(key: bytes, change: Change) -> pb.KeyChange:
+    event, (author, stamp_ms) = event_of(change), author_of(change)
+    if event.kind == EXPIRED and event.previous is not None:
+        stamp_ms = HEADER.unpack_from(event.previous)[2]
+    message = pb.Event(
+        kind=pb.Event.Kind.ValueType(event.kind), key=key, value=event.value, revision=event.revision,
+        previous=event.previous_value, deadline_ms=event.deadline_ms,
+    )  # fmt: skip
+    return pb.KeyChange(event=message, author=author, stamp_ms=stamp_ms)

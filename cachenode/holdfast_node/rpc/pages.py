@@ -1,0 +1,27 @@
+"""Who may read an HTTP page. Probes are always open."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from holdfast.errors import HoldfastError
+
+from holdfast_node.access.gate import Claim, Gate
+from holdfast_node.network.http import Page, text
+from holdfast_node.requests.caller import Caller, NodeProofs
+
+
+def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None:
+    """The answer to a caller without the permission to monitor; None if it has it."""
+    if path in ("/healthz", "/readyz"):
+        return None
+    if not gate.is_known.is_set():
+        return text(503, "this node waits for the rights from the placement group")
+    caller = Caller(gate, SimpleNamespace(peer=lambda: peer), NodeProofs())
+    caller.claim = Claim.of_authorization(authorization) if authorization else Claim()
+    try:
+        if caller.grants(path).may_monitor:
+            return None
+    except HoldfastError as problem:
+        return text(401, str(problem))
+    return text(403, str(caller.denied(f"read {path}, which needs the role monitor", {"act": path})))

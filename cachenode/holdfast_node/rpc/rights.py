@@ -1,0 +1,77 @@
+"""What a caller needs for each gRPC method, and the audit records of administrative calls.
+
+Invariant: a method that is not listed here needs an administrator of the cluster.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any, Final
+
+from google.protobuf.json_format import MessageToDict
+from holdfast.errors import HoldfastError
+from holdfast.types import Outcome
+
+from holdfast_node.access.rights import Grants
+from holdfast_node.access.table import ALL
+from holdfast_node.requests.caller import Caller
+
+_ON_KEYS: Final = ("Stream", "Get", "Put", "Delete", "CompareAndSet", "Increment", "Touch", "Scan", "Txn")
+_ON_DEVICES: Final = ("Update", "Get", "List", "Sync", "Watch", "Delete", "GetSchema", "SetSchema")
+DATA: Final = frozenset(
+    ("Watch/Watch", *(f"Cache/{name}" for name in _ON_KEYS), *(f"Devices/{name}" for name in _ON_DEVICES))
+)
+"""Their handlers check each operation."""
+# Their handlers answer with what the caller may see.
+_FOR_ANY_USER: Final = frozenset((
+    "Access/WhoAmI", "Cache/History", "Placement/GetMap", "Placement/WatchMap", "Placement/ListNamespaces",
+))  # fmt: skip
+_FOR_MONITORS: Final = frozenset((
+    "Placement/ListNodes", "Placement/ListReplicas", "Placement/ListPlans", "Placement/GetPlan",
+    "Placement/GetPlanning", "Placement/ExplainPlanning", "Placement/GetUpgrade", "Placement/ListHotKeys",
+))  # fmt: skip
+_FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard"))
+_FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))
+_NOT_RECORDED: Final = _FOR_ANY_USER | _FOR_MONITORS | {
+    "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Backup/WriteRecords",
+}  # fmt: skip
+REQUEST_BYTES_MAX: Final = 16 << 10
+"""A larger request is recorded without its fields."""
+
+
+def authorize(caller: Caller, method: str, request: Any) -> None:
+    """Raises HoldfastError unless the caller may call a method outside of DATA."""
+    role = _lacking(caller.grants(method), method, request)
+    if role:
+        raise caller.denied(f"call {method}, which needs the role {role}", {"act": method})
+
+
+def _lacking(grants: Grants, method: str, request: Any) -> str:
+    if grants.is_admin or method in _FOR_ANY_USER:
+        return ""
+    if method in _FOR_MONITORS:
+        return "" if grants.may_monitor else "monitor"
+    if method in _FOR_BACKUPS:
+        return "" if grants.may_monitor and b"" in grants.to_keys(ALL).read else "backup"
+    return "" if method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name) else "admin"
+
+
+@contextlib.contextmanager
+def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
+    """Records an administrative call with its result, on the node that the caller has asked."""
+    if method in _NOT_RECORDED or caller.is_forwarded or getattr(request, "dry_run", False):
+        yield
+        return
+    record, result = caller.recorder("admin"), "UNKNOWN"
+    is_small = request.ByteSize() <= REQUEST_BYTES_MAX
+    fields = MessageToDict(request, preserving_proto_field_name=True) if is_small else {}
+    fields.pop("catalog", None)
+    try:
+        yield
+        result = "OK"
+    except HoldfastError as problem:
+        result = problem.reason.name if problem.outcome is Outcome.REFUSED else result
+        raise
+    finally:
+        record({"act": method, "request": fields, "result": result})

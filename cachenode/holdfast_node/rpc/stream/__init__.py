@@ -1,1 +1,0 @@
-"""Cache.Stream, the pipelined path that SDK clients use."""

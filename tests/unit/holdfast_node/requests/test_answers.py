@@ -1,0 +1,192 @@
+"""Responses of a stream: their size is limited, and values are read as late as possible."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from holdfast.errors import HoldfastError, Reason
+from holdfast.shardmap import ShardMap
+from holdfast.types import Level
+from holdfast.v1 import cache_pb2 as pb
+from holdfast_node import limits
+from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.op import Op
+from holdfast_node.cache.results import OpResult, TxnOutcome, found_value
+from holdfast_node.monitoring.metrics import Traffic
+from holdfast_node.node.shard_routing import Routing
+from holdfast_node.requests.answers import Answers, Frame, Reply
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.unsent import Unsent
+from holdfast_node.rpc.stream import answers as module
+
+from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get
+
+KIB = limits.KIB
+LARGE = 200 * KIB
+
+
+class Stream:
+    """The replies of one stream. The test controls the clock."""
+
+    def __init__(self, replica: Replica1, unsent: Unsent) -> None:
+        self.replica = replica
+        self.woken = 0
+        self.wakes = asyncio.Event()
+        clock = replica.clock
+        served = NodeContext(
+            "c", 1, Routing(ShardMap(1, [])), Traffic(), clock.monotonic, clock.wall_ms, lambda _: ""
+        )
+        self.answers = Answers(served, self._wake, unsent)
+
+    def _wake(self) -> None:
+        self.woken += 1
+        self.wakes.set()
+
+    def read(self, *keys: bytes) -> None:
+        frame, ops = Frame(0, len(keys), 0.0), [get(key) for key in keys]
+
+        def told(outcome: Any) -> None:
+            self.answers.add(Reply(frame, self.replica.shard, ops, outcome))
+
+        self.replica.shard.read(Level.ANY, 0, False, ops, None, self.replica.clock.now + 5, told, ready=told)
+
+    def wrote(self, op: Op, result: OpResult) -> None:
+        self.answers.add(Reply(Frame(0, 1, 0.0), self.replica.shard, [op], [result], 1, 1))
+
+    def sends(self) -> list[pb.Result] | None:
+        """The results of the next response, which is not sent yet. None: there is none."""
+        data, _ = self.answers.next_response()
+        if data is None:
+            return None
+        return [
+            result for answers in pb.StreamResponse.FromString(data).answers for result in answers.results
+        ]
+
+
+def sizes(results: list[pb.Result] | None) -> list[int] | None:
+    return None if results is None else [len(result.value) for result in results]
+
+
+def in_a_loop(scenario: Callable[[], None]) -> None:
+    async def main() -> None:
+        scenario()
+
+    asyncio.run(main())
+
+
+def holder() -> Replica1:
+    replica = Replica1()
+    replica.put(b"large", b"x" * LARGE)
+    replica.put(b"small", b"y")
+    return replica
+
+
+def test_large_results_are_split_over_responses() -> None:
+    """A response is built only after the previous one has been sent."""
+    stream = Stream(holder(), Unsent())
+    stream.read(*[b"large"] * 12)
+
+    found = [sizes(stream.sends()) for _ in range(3)]
+
+    assert found == [[LARGE] * 6, [LARGE] * 6, None]
+
+
+def test_small_results_never_wait_for_other_readers() -> None:
+    """A node whose memory for large responses is used up still sends small ones."""
+
+    def scenario() -> None:
+        replica, unsent = holder(), Unsent(LARGE)
+        slow, other = Stream(replica, unsent), Stream(replica, unsent)
+        slow.read(b"large")
+        assert sizes(slow.sends()) == [LARGE]
+        other.read(b"small", b"large", b"small")
+        assert [sizes(other.sends()) for _ in range(2)] == [[1], None]
+
+        slow.answers.has_left()
+        assert other.woken == 2
+
+        assert sizes(other.sends()) == [LARGE, 1]
+        other.answers.close()
+        assert (unsent.bytes, unsent.has_room) == (0, True)
+
+    in_a_loop(scenario)
+
+
+def test_a_read_that_waits_too_long_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It gets BUSY before its deadline, with a random retry delay."""
+    monkeypatch.setattr(module, "CHECK_S", 0.001)
+
+    async def waited(unsent: Unsent) -> pb.Error:
+        other = Stream(holder(), unsent)
+        other.read(b"large")
+        assert other.sends() is None
+        other.replica.clock.now += 4.9
+        async with asyncio.timeout(30):
+            while (results := other.sends()) is None:
+                other.wakes.clear()
+                await other.wakes.wait()
+        return results[0].error
+
+    async def main() -> list[pb.Error]:
+        unsent = Unsent(LARGE)
+        slow = Stream(holder(), unsent)
+        slow.read(b"large")
+        slow.sends()
+        return [await waited(unsent) for _ in range(20)]
+
+    errors = asyncio.run(main())
+    assert {error.reason for error in errors} == {Reason.BUSY}
+    assert len({error.retry_after_ms for error in errors}) > 10
+
+
+def txn(count: int, revision: int = 0) -> tuple[Op, OpResult]:
+    """A transaction that has read this many values of 1 MiB."""
+    steps = [pb.TxnOperation(key=b"k", get=pb.Get())]
+    op = pb.Operation(sequence=5, not_after_ms=WALL_MS, txn=pb.Txn(then=steps))
+    value = b"x" * limits.MIB
+    outcome = TxnOutcome(True, tuple(found_value(1, value, 0) for _ in range(count)))
+    return decode_operation(op.SerializeToString()), OpResult(revision=revision, txn=outcome)
+
+
+def test_a_large_transaction_result_has_its_own_response() -> None:
+    """It may fill the whole message."""
+    stream = Stream(holder(), Unsent())
+    stream.read(b"small")
+    stream.wrote(*txn(15))
+    stream.read(b"small")
+
+    found = [stream.sends() for _ in range(3)]
+
+    assert [results and [result.HasField("txn") for result in results] for results in found] == [
+        [False],
+        [True],
+        [False],
+    ]
+
+
+@pytest.mark.parametrize(("revision", "reason"), [(0, Reason.INVALID), (7, Reason.PREVIOUS_NOT_KEPT)])
+def test_an_oversized_result_reports_whether_the_write_took_effect(revision: int, reason: Reason) -> None:
+    """If the transaction has changed nothing, it is refused. Otherwise only its result is missing."""
+    stream = Stream(holder(), Unsent())
+    stream.wrote(*txn(17, revision))
+
+    results = stream.sends()
+
+    assert results is not None
+    assert results[0].error.reason == reason
+    assert str(limits.ANSWER_BYTES_MAX) in results[0].error.message
+
+
+def test_a_repeated_read_only_transaction_is_not_called_a_write() -> None:
+    """The stored message for repeated writes would be wrong for it."""
+    op, _ = txn(1)
+    told = module.client_result(
+        op, OpResult(int(Reason.PREVIOUS_NOT_KEPT), message="the write took effect"), 0
+    )
+    assert isinstance(told, HoldfastError)
+    assert "changed nothing" in told.message
