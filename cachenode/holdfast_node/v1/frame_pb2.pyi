@@ -35,6 +35,8 @@ class RawStreamRequest(_message.Message):
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     PING_FIELD_NUMBER: _builtins.int
     FORWARDED_FOR_FIELD_NUMBER: _builtins.int
+    TAG_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     hello: _builtins.bytes
     namespace: _builtins.str
     token: _builtins.bytes
@@ -42,6 +44,8 @@ class RawStreamRequest(_message.Message):
     timeout_ms: _builtins.int
     ping: _builtins.bool
     forwarded_for: _builtins.str
+    tag: _builtins.int
+    session: _builtins.bytes
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
@@ -55,10 +59,12 @@ class RawStreamRequest(_message.Message):
         timeout_ms: _builtins.int = ...,
         ping: _builtins.bool = ...,
         forwarded_for: _builtins.str = ...,
+        tag: _builtins.int = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -681,6 +681,8 @@ class StreamRequest(_message.Message):
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     PING_FIELD_NUMBER: _builtins.int
     FORWARDED_FOR_FIELD_NUMBER: _builtins.int
+    TAG_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Namespace of all operations in this frame. Absent: "default"."""
     answered_below: _builtins.int
@@ -693,6 +695,12 @@ class StreamRequest(_message.Message):
     """
     forwarded_for: _builtins.str
     """The caller for whom a node forwards the frame. Ignored unless a node sends it."""
+    tag: _builtins.int
+    """Any number. The answers to this frame repeat it. See Welcome.takes_tags."""
+    session: _builtins.bytes
+    """The session of this frame's writes, 16 bytes. Absent: that of the hello. A node that forwards the writes of
+    many callers sets it, and tells their answers apart by `tag`.
+    """
     @_builtins.property
     def hello(self) -> Global___Hello:
         """First frame only, required there."""
@@ -716,10 +724,12 @@ class StreamRequest(_message.Message):
         timeout_ms: _builtins.int = ...,
         ping: _builtins.bool = ...,
         forwarded_for: _builtins.str = ...,
+        tag: _builtins.int = ...,
+        session: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -805,6 +815,7 @@ class Welcome(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     RESTRICTED_FIELD_NUMBER: _builtins.int
     DIRECT_ADDRESS_FIELD_NUMBER: _builtins.int
+    TAKES_TAGS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Which cluster this is."""
     node: _builtins.int
@@ -823,6 +834,8 @@ class Welcome(_message.Message):
     """Maps contain only the namespaces to which the caller has a right."""
     direct_address: _builtins.str
     """Where the node serves this stream without gRPC, HOST:PORT (docs/design/direct-path.md). Empty: nowhere."""
+    takes_tags: _builtins.bool
+    """Whether the node knows `tag` and `session` of StreamRequest. Earlier versions ignore both."""
     @_builtins.property
     def map(self) -> Global___ShardMap:
         """The shard map as this node knows it."""
@@ -844,10 +857,11 @@ class Welcome(_message.Message):
         incarnation: _builtins.int = ...,
         restricted: _builtins.bool = ...,
         direct_address: _builtins.str = ...,
+        takes_tags: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "takes_tags", b"takes_tags"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -893,6 +907,7 @@ class Answers(_message.Message):
     STAMP_MS_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
     HOT_KEYS_FIELD_NUMBER: _builtins.int
+    TAG_FIELD_NUMBER: _builtins.int
     level: _types_pb2.Level.ValueType
     """The level at which the reads were served. UNSPECIFIED: there are none."""
     node: _builtins.int
@@ -905,6 +920,8 @@ class Answers(_message.Message):
     """The group's clock, ms. 0: not known."""
     leader: _builtins.int
     """The group's leader, as far as this node knows. 0: not known."""
+    tag: _builtins.int
+    """StreamRequest.tag of the frame that had these operations."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]: ...
     @_builtins.property
@@ -929,10 +946,11 @@ class Answers(_message.Message):
         stamp_ms: _builtins.int = ...,
         leader: _builtins.int = ...,
         hot_keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        tag: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "tag", b"tag", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
     _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015

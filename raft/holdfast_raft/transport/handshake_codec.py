@@ -51,7 +51,6 @@ class Hello(NamedTuple):
     tls: str = ""
     insecure: bool = False
     call_proof: bytes = b""
-    direct_port: int = 0
 
 
 class Goodbye(NamedTuple):

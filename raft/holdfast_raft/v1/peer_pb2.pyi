@@ -86,7 +86,6 @@ class Hello(_message.Message):
     TLS_FIELD_NUMBER: _builtins.int
     INSECURE_FIELD_NUMBER: _builtins.int
     CALL_PROOF_FIELD_NUMBER: _builtins.int
-    DIRECT_PORT_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node: _builtins.int
     incarnation: _builtins.int
@@ -116,8 +115,6 @@ class Hello(_message.Message):
     insecure: _builtins.bool
     call_proof: _builtins.bytes
     """SHA-256 of the secret that the sender's process adds to its gRPC calls, which proves that they are a node's."""
-    direct_port: _builtins.int
-    """The port of its direct path, on the host of `address`. 0: none."""
     def __init__(
         self,
         *,
@@ -137,11 +134,10 @@ class Hello(_message.Message):
         tls: _builtins.str = ...,
         insecure: _builtins.bool = ...,
         call_proof: _builtins.bytes = ...,
-        direct_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "call_proof", b"call_proof", "cluster_id", b"cluster_id", "direct_port", b"direct_port", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "call_proof", b"call_proof", "cluster_id", b"cluster_id", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
