@@ -62,9 +62,11 @@ FRAME_BYTES_MAX: Final = 4 * MIB
 # limit.
 MESSAGE_BYTES_MAX: Final = 16 * MIB
 FRAME_OPERATIONS_MAX: Final = 4096
-# Enough to keep a stream busy over many round trips. Beyond it: BUSY.
+# Enough to keep a stream busy over many round trips. Further frames are not read.
 FRAMES_IN_FLIGHT_MAX: Final = 64
-# Unanswered frames of all streams of a node. Beyond it: BUSY.
+# The link of another node carries the calls of all its callers. Those of a slow shard must not fill it.
+LINK_FRAMES_IN_FLIGHT_MAX: Final = 16_384
+# Unanswered frames and unary calls of a node. Beyond it: BUSY.
 NODE_IN_FLIGHT_BYTES_MAX: Final = 256 * MIB
 # Operations that may be outstanding on a node, for each second that a frame may take (1 to 5). Even a slow
 # machine answers about this many in the time, so accepted operations are answered in time. Beyond it: BUSY,
@@ -75,6 +77,11 @@ CLIENT_NAME_BYTES_MAX: Final = 128
 TIMEOUT_MS_DEFAULT: Final = 5_000
 TIMEOUT_MS_MAX: Final = 600_000
 TOKEN_ENTRIES_MAX: Final = 1024
+# Of a unary read, so that its frame to another node has room for it. Beyond it: BAD_TOKEN.
+TOKEN_BYTES_MAX: Final = 5 * MIB // 2
+# The share of its time that a call may wait for its turn or for memory. The rest is for the work, or for the
+# refusal to arrive in time. Beyond it: BUSY.
+WAIT_SHARE: Final = 0.75
 
 # ---- unsent answers (large ones are queued; after their deadline: BUSY) --------------------------------
 
@@ -167,6 +174,7 @@ LINEAGE_GROUPS_MAX: Final = 16
 # ---- watches -----------------------------------------------------------------------------------------
 
 WATCHERS_PER_NODE_MAX: Final = 100_000
+WATCHES_PER_STREAM_MAX: Final = 10_000
 # Bytes that may be queued for a slow watcher. Beyond it the watch is cancelled BUSY, with its resume point.
 WATCHER_QUEUE_BYTES_MAX: Final = 4 * MIB
 # The intended size of a slice of a replay or snapshot. It occupies the event loop for a few ms.

@@ -10,8 +10,6 @@ import random
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
-from grpc_health.v1 import health_pb2
-from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
 from holdfast._shared.distribution import installed_version
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
@@ -41,10 +39,11 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import PEER_PORT_ABOVE
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
+from holdfast_node.monitoring.pages import Page
 from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.network.direct_port import DirectPort, advertised_port
-from holdfast_node.network.http import HttpServer, Page
+from holdfast_node.network.direct_port import DirectPort
+from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.node import addresses as address_book
 from holdfast_node.node import initial_cluster, outdated_copy
@@ -56,13 +55,13 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.node_stats import NodeStats
 from holdfast_node.requests.caller import NodeProofs
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc import convert, pages, reflection
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.backup.service import BackupService
 from holdfast_node.rpc.cache.service import CacheService
-from holdfast_node.rpc.device_port.calls import Handlers
 from holdfast_node.rpc.device_port.supervisor import DevicePort
 from holdfast_node.rpc.devices_service import DevicesService
-from holdfast_node.rpc.handlers import Guard
+from holdfast_node.rpc.handlers import Handlers
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.service import PlacementService
@@ -77,7 +76,10 @@ AUDIT_S = 5.0
 TRANSFER_S = 1.0
 """At shutdown: how long to wait for transfers of leadership."""
 
-_STATUSES = (health_pb2.HealthCheckResponse.NOT_SERVING, health_pb2.HealthCheckResponse.SERVING)
+
+def forwarder_of(tls: NodeCertificates | None) -> Forwarder:
+    """The channels of a node with these certificates."""
+    return Forwarder(tls.credentials if tls is not None and tls.dials_tls else None)
 
 
 class NodeParts:
@@ -109,9 +111,8 @@ class NodeParts:
         self._directory = directory
         self._http = http
         self._tls = tls
-        self._forwarder = Forwarder(tls)
+        self._forwarder = forwarder_of(tls)
         stack.push_async_callback(self._forwarder.close)
-        self._health_service = health.HealthService()
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(stored, fatal)
@@ -135,7 +136,7 @@ class NodeParts:
             config, installed_version(), self._driver, self._transport, self._core, tls, self._gate
         )
         self._metrics = Metrics(self._traffic, self._node)
-        self._served = NodeContext(
+        self._context = NodeContext(
             cluster_id=config.cluster_id,
             node=config.node,
             routing=self._core.routing,
@@ -147,10 +148,11 @@ class NodeParts:
             feature_level=directory.active_level,
             incarnation=directory.cluster_incarnation,
             gate=self._gate,
-            direct_port_at=lambda at: next((h.direct_port for h in self._hellos() if h.address == at), 0),
             node_proofs=NodeProofs(self._is_proof_of_node, tls.names_a_node if tls else lambda _: False),
         )
-        self._cache = CacheService(self._served, self._forwarder)
+        self._gateway = Gateway(self._context, self._forwarder)
+        stack.push_async_callback(self._gateway.close)
+        self._cache = CacheService(self._context, self._gateway, self._forwarder)
 
     def _open_gate(self) -> None:
         """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
@@ -196,7 +198,7 @@ class NodeParts:
             self._forwarder,
             is_connected=self._driver.is_connected,
             moved=self.peer_moved,
-            level=lambda: self._served.feature_level,
+            level=lambda: self._context.feature_level,
         )
 
     def _make_driver(
@@ -243,7 +245,6 @@ class NodeParts:
             program_level=LEVEL_MAX,
             tls=config.tls_mode,
             call_proof=self._forwarder.proof,
-            direct_port=advertised_port(config),
             insecure=bool(config.exposed()),
         )
         return TcpTransport(hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls)
@@ -318,7 +319,7 @@ class NodeParts:
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
         """Stores the metadata, and which configured addresses the cluster knows."""
         incarnation = metadata.incarnation or FIRST_INCARNATION
-        self._served.set_cluster(self._core.level, incarnation)
+        self._context.set_cluster(self._core.level, incarnation)
         try:
             self._directory.record_cluster(metadata.level, incarnation)
             self._directory.save_metadata(node_messages.encode(metadata))
@@ -337,7 +338,7 @@ class NodeParts:
             raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
         await self._open_peer_port()
         self._show_pages()
-        self._health = health.HealthReporter(self._health_service, self._node.health, _STATUSES)
+        self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored()]
         if self._tls is not None:
@@ -350,32 +351,30 @@ class NodeParts:
 
     async def serve(self) -> None:
         """Opens the ports for clients. This is the last step, so every client that connects is served."""
-        server = grpc_port.server(self.config, Guard(self._served, self.config))
-        leader = LeaderCalls(self._served, self._core, self._forwarder)
+        config, context = self.config, self._context
+        leader = LeaderCalls(context, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
-        devices = DevicesService(self._served, self._core, self._forwarder).handler()
-        server.add_generic_rpc_handlers(
-            (
-                self._cache.handler(),
-                WatchService(self._served).handler(),
-                devices,
-                PlacementService(self._served, self._node, self._core, self._forwarder).handler(),
-                AccessService(self._served, access).handler(),
-                BackupService(self._served, self._core, access).handler(),
-                *reflection.handlers(),
-            )
-        )
-        add_HealthServicer_to_server(self._health_service, server)
-        if self.config.direct:
-            direct = DirectPort(self.config, self._tls, self._cache.direct_stream)
+        for_devices = [
+            *DevicesService(context, self._core, self._gateway, self._forwarder).methods(),
+            *health_service.methods(self._health),
+        ]
+        methods = [
+            *for_devices,
+            *self._cache.methods(),
+            *WatchService(context).methods(),
+            *PlacementService(context, self._node, self._core, self._forwarder).methods(),
+            *AccessService(context, access).methods(),
+            *BackupService(context, self._core, access).methods(),
+            *reflection.methods(),
+        ]
+        server = grpc_port.server(config, context, Handlers(context, config, methods))
+        if config.direct:
+            direct = DirectPort(config, context, self._tls, partial(self._cache.stream, is_direct=True))
             self._stack.push_async_callback(direct.close)
-            self._served.direct_address = direct.open()
-        await self._stack.enter_async_context(grpc_port.serving(server, self.config, self._tls))
-        if self.config.device_port:
-            handlers = Handlers(Guard(self._served, self.config))
-            handlers.add_generic_rpc_handlers((devices,))
-            add_HealthServicer_to_server(self._health_service, handlers)
-            port = DevicePort(self.config, self._tls, handlers, self._served.traffic)
+            context.direct_address = direct.open()
+        await self._stack.enter_async_context(grpc_port.serving(server, config, self._tls))
+        if config.device_port:
+            port = DevicePort(config, self._tls, context, Handlers(context, config, for_devices))
             await self._stack.enter_async_context(port.serving())
             self._node.port_warnings = port.warnings
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
@@ -412,8 +411,8 @@ class NodeParts:
 
     async def retire(self) -> None:
         """Refuses new work, informs clients, transfers leaderships and stops the groups."""
-        self._served.closing = self._node.closing = True
-        await self._health.report()
+        self._context.closing = self._node.closing = True
+        self._health.report()
         self._cache.say_goodbye()
         await self._node.give_up_leaderships(TRANSFER_S)
         # Waiting calls fail now; their responses are sent while the gRPC server stops.

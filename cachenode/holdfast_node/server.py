@@ -44,7 +44,7 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.node import joining
-from holdfast_node.node_parts import NodeParts
+from holdfast_node.node_parts import NodeParts, forwarder_of
 from holdfast_node.node_stats import INSECURE
 
 log = logging.getLogger(__name__)
@@ -131,7 +131,9 @@ async def _started(
 ) -> NodeParts:
     if config.exposed():
         log.warning("node.%s", INSECURE)
-    config, joined = await joining.settle(config)
+    config, joined = await joining.settle(
+        config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None)
+    )
     directory = stack.enter_context(
         DataDirectory.open(
             config.data_dir,

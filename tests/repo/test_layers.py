@@ -51,6 +51,7 @@ PURE = (
     "holdfast_node.placement.plan_steps",
     "holdfast_node.placement.policies.replacement",
     "holdfast_node.node_messages",
+    "holdfast_node.requests.messages",
     "holdfast_node.rpc.convert",
     "holdfast_node.rpc.placement.convert",
     "holdfast_chaos.checkers.append_list",
@@ -109,9 +110,8 @@ STOPS_AT = {
     ),
     "grpc_reflection": ("holdfast_node.rpc.reflection",),
     "grpc_health": (
-        "holdfast_node.monitoring.health",
+        "holdfast_node.rpc.health_service",
         "holdfast_node.rpc.reflection",
-        "holdfast_node.node_parts",
     ),
     # Message classes: these modules convert between them and our own types.
     "holdfast.v1": (
@@ -130,6 +130,11 @@ STOPS_AT = {
         "holdfast_node.cache.encoding.commands",
         "holdfast_node.cache.encoding.operations",
         "holdfast_node.rpc.*",
+        "holdfast_node.requests.*",
+        "holdfast_node.devices.*",
+        "holdfast_node.node.forwarder",
+        "holdfast_node.node.joining",
+        "holdfast_node.node.moved_nodes",
         "holdfast_node.node_messages",
         "holdfast_chaos.cluster.admin",
     ),
@@ -140,6 +145,7 @@ STOPS_AT = {
         "holdfast_node.placement.commands",
         "holdfast_node.placement.image",
         "holdfast_node.placement.stored",
+        "holdfast_node.requests.peer_links",
         "holdfast_node.rpc.*",
         "holdfast_node.node_messages",
     ),

@@ -19,9 +19,9 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node.limits import WATCHES_PER_STREAM_MAX
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc.watch_service import WATCHES_PER_STREAM_MAX
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchSlice
 
@@ -43,23 +43,23 @@ class Signal(asyncio.Event):
 class Signals:
     """The signals of a node."""
 
-    def __init__(self, served: NodeContext, forwarder: Forwarder) -> None:
-        self._served, self._forwarder = served, forwarder
+    def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
+        self._context, self._forwarder = context, forwarder
         self._remotes: list[_Remote] = []
 
     def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
         """The signal fires once it is in place. Raises HoldfastError."""
-        served, units = self._served, self._served.routing.hashed_by(namespace)
+        context, units = self._context, self._context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
-        found = served.routing.locate(namespace, place)
+        found = context.routing.locate(namespace, place)
         if not isinstance(found, HoldfastError):
             return self._local(found, place)
         if not found.shards:
             raise found
-        nodes = [replica.node for replica in found.shards[0].replicas if served.is_connected(replica.node)]
+        nodes = [replica.node for replica in found.shards[0].replicas if context.is_connected(replica.node)]
         if not nodes:
             raise error(Reason.NO_QUORUM, "this node reaches no replica of the device's shard")
-        address = served.address_of(random.choice(nodes))
+        address = context.address_of(random.choice(nodes))
         self._remotes = [remote for remote in self._remotes if not remote.is_over]
         remote = next((each for each in self._remotes if each.address == address and each.has_room), None)
         if remote is None:
@@ -78,7 +78,7 @@ class Signals:
                 signal.set()
 
         keys = KeyRange(place, place + b"\0")
-        watcher = shard.hub.subscribe(keys, deliver, point=None, keys_only=True, now=self._served.now())
+        watcher = shard.hub.subscribe(keys, deliver, point=None, keys_only=True, now=self._context.now())
         signal.set()
         try:
             yield signal

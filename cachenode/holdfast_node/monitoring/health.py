@@ -16,13 +16,10 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
-import grpc
-from grpc_health.v1 import health_pb2, health_pb2_grpc
-
-from holdfast_node.network.http import Page
+from holdfast_node.monitoring.pages import Page
 
 log = logging.getLogger(__name__)
 
@@ -33,8 +30,6 @@ INTERVAL_S = 0.5
 
 SERVICES = ("holdfast.v1.Cache", "holdfast.v1.Watch", "holdfast.v1.Placement")
 """Names that load balancers, Kubernetes and gRPC clients check. Each is SERVING when the node is ready."""
-SERVICE_UNKNOWN = int(health_pb2.HealthCheckResponse.SERVICE_UNKNOWN)
-"""The status of an unknown name."""
 
 
 class ReplicaFacts(NamedTuple):
@@ -136,88 +131,34 @@ def starting_pages() -> Mapping[str, Callable[[], Page]]:
     }
 
 
-class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # grpc_health is not typed
-    """The standard health service, grpc.health.v1, for probes and for clients that check before they call.
+class HealthReporter:
+    """The statuses of the gRPC health service. Before the first report, the node as a whole is not serving.
 
-    The servicer of grpcio reports SERVING before the first check and never removes a name. This one starts
-    with NOT_SERVING. For a removed name, Check answers NOT_FOUND and Watch SERVICE_UNKNOWN, as the protocol
-    requires.
+    Attributes:
+        statuses: by name. True: SERVING.
+        changed: is set, and replaced, when they have changed.
     """
 
-    def __init__(self) -> None:
-        """Starts with the node as a whole, not serving."""
-        self._statuses: dict[str, int] = {"": health_pb2.HealthCheckResponse.NOT_SERVING}
-        self._changed = asyncio.Event()
-
-    async def set(self, service: str, status: int) -> None:
-        """Sets the status of a name. SERVICE_UNKNOWN removes the name."""
-        if status == SERVICE_UNKNOWN:
-            self._statuses.pop(service, None)
-        else:
-            self._statuses[service] = status
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
-
-    async def Check(self, request: Any, context: Any) -> Any:  # noqa: N802 - the protocol's name
-        """The present status."""
-        status = self._statuses.get(request.service)
-        if status is None:
-            context.set_code(grpc.StatusCode.NOT_FOUND)  # not `abort`: see rpc/handlers.py
-            context.set_details(f"no service {request.service!r:.200} here")
-        return health_pb2.HealthCheckResponse(status=status)
-
-    async def Watch(self, request: Any, context: Any) -> None:  # noqa: N802 - the protocol's name
-        """The present status, then every change."""
-        sent = None
-        while True:
-            changed = self._changed
-            status = self._statuses.get(request.service, SERVICE_UNKNOWN)
-            if status != sent:
-                await context.write(health_pb2.HealthCheckResponse(status=status))
-                sent = status
-            await changed.wait()
-
-
-class Servicer(Protocol):
-    """The part of the gRPC health service that a report needs."""
-
-    async def set(self, service: str, status: int) -> None: ...
-
-
-class HealthReporter:
-    """Updates the gRPC health service every INTERVAL_S."""
-
-    def __init__(
-        self,
-        servicer: Servicer,
-        facts: Callable[[], NodeFacts],
-        statuses: Sequence[Any],
-        interval_s: float = INTERVAL_S,
-    ) -> None:
-        self._servicer = servicer
+    def __init__(self, facts: Callable[[], NodeFacts], interval_s: float = INTERVAL_S) -> None:
+        self.statuses = {"": False}
+        self.changed = asyncio.Event()
         self._facts = facts
-        self._not_serving, self._serving = statuses
         self._interval_s = interval_s
-        self._reported: dict[str, bool] = {}
         self._is_clock_off = False
 
     async def run(self) -> None:
         """Reports until cancelled."""
         while True:
-            await self.report()
+            self.report()
             await asyncio.sleep(self._interval_s)
 
-    async def report(self) -> None:
+    def report(self) -> None:
         """Applies the changes since the last report. A shard that is no longer here becomes unknown."""
         facts = self._facts()
         was_off, self._is_clock_off = self._is_clock_off, abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX
         if self._is_clock_off and not was_off:
             log.warning("node.clock_off: %d ms from the nodes' median; check NTP", facts.clock_offset_ms)
-        now = serving(facts)
-        for name in [name for name in self._reported if name not in now]:
-            await self._servicer.set(name, SERVICE_UNKNOWN)
-            del self._reported[name]
-        for name, is_serving in now.items():
-            if self._reported.get(name) is not is_serving:
-                await self._servicer.set(name, self._serving if is_serving else self._not_serving)
-                self._reported[name] = is_serving
+        statuses = serving(facts)
+        if statuses != self.statuses:
+            self.changed.set()
+            self.statuses, self.changed = statuses, asyncio.Event()

@@ -1,7 +1,7 @@
 """The direct port: Cache.Stream without gRPC, with the TLS rules and limits of the gRPC port.
 
-A connection looks like the context of a gRPC call to its handler. Whatever is wrong with one, it is closed:
-its client continues on gRPC, which names the cause. See docs/design/direct-path.md.
+Whatever is wrong with a connection, it is closed. Its client continues on gRPC, which names the cause.
+See docs/design/direct-path.md.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import logging
 import random
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 from holdfast._shared.network.direct import EOF, OPENING, READ_AHEAD_BYTES, DirectConnection, framed
@@ -25,13 +24,16 @@ from holdfast_node.limits import DIRECT_PORT_ABOVE
 from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import Listener, PortInUseError, bind
+from holdfast_node.node.forwarder import NODE_KEY
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.caller import Credentials
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler
 
 log = logging.getLogger(__name__)
 
-AS_NODE = "holdfast-node"
-"""A node that forwards opens with this word and its secret, in place of a token."""
 UNANSWERED_MS = 10_000
-"""The kernel ends a connection whose client takes no bytes for so long."""
+"""The kernel ends a connection whose client takes no bytes for this long."""
 
 
 def advertised_port(config: Config) -> int:
@@ -40,47 +42,35 @@ def advertised_port(config: Config) -> int:
     return (config.direct_port or default) if config.direct else 0
 
 
-class DirectCall(DirectConnection):
+class Accepted(DirectConnection):
     """An accepted connection. Like a gRPC call, it cancels the task that made it when the client is gone."""
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         super().__init__()
         self.handler: asyncio.Task[Any] | None = asyncio.current_task()
         self._tls = TlsSession(tls, super()._send) if tls is not None else None
-        self._authorization = ""
 
-    async def open(self) -> None:
+    async def open(self) -> Credentials:
         """Reads the first message. Raises ConnectionError."""
         first = await self.read(grpc_port.METADATA_BYTES_MAX)
         if first is EOF or not first.startswith(OPENING):
             raise ConnectionError("not a client of the direct path")
-        self._authorization = first.removeprefix(OPENING).decode("ascii", "replace")
+        authorization = first.removeprefix(OPENING).decode("ascii", "replace")
+        scheme, _, secret = authorization.partition(" ")
+        found = (self._tls.certificate if self._tls is not None else None) or {}
+        common = [name for part in found.get("subject", ()) for kind, name in part if kind == "commonName"]
+        host, port = self.remote
+        return Credentials(
+            authorization=None if scheme == NODE_KEY else authorization or None,
+            node_secret=secret if scheme == NODE_KEY else None,
+            common_names=tuple(common[:1]),
+            dns_names=tuple(name for kind, name in found.get("subjectAltName", ()) if kind == "DNS"),
+            peer=f"ipv6:%5B{host}%5D:{port}" if ":" in host else f"ipv4:{host}:{port}",
+        )
 
     def say_goodbye(self) -> None:
         if not self._transport.is_closing():
             self._send(framed(wire.GOODBYE))
-
-    # ---- as grpc.aio.ServicerContext ----
-
-    def peer(self) -> str:
-        host, port = self.remote
-        return f"ipv6:%5B{host}%5D:{port}" if ":" in host else f"ipv4:{host}:{port}"
-
-    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        scheme, _, secret = self._authorization.partition(" ")
-        if scheme == AS_NODE:
-            return ((AS_NODE, secret),)
-        return (("authorization", self._authorization),) if self._authorization else ()
-
-    def auth_context(self) -> dict[str, list[bytes]]:
-        found = (self._tls.certificate if self._tls is not None else None) or {}
-        common = [name for part in found.get("subject", ()) for kind, name in part if kind == "commonName"]
-        return {
-            "x509_common_name": [name.encode() for name in common[:1]],
-            "peer_dns": [name.encode() for kind, name in found.get("subjectAltName", ()) if kind == "DNS"],
-        }
-
-    # ---- bytes ----
 
     def _send(self, data: bytes) -> None:
         (self._tls or self._transport).write(data)
@@ -104,9 +94,10 @@ class DirectPort:
     """See the module docstring."""
 
     def __init__(
-        self, config: Config, tls: NodeCertificates | None, serve: Callable[[DirectCall], Awaitable[None]]
+        self, config: Config, context: NodeContext, tls: NodeCertificates | None, serve: Handler
     ) -> None:
         self._config = config
+        self._context = context
         self._tls = tls
         self._serve = serve
         self._connections_max = grpc_port.connections_max(config, grpc_port.DIRECT_SHARE)
@@ -155,15 +146,17 @@ class DirectPort:
         task.add_done_callback(self._tasks.discard)
 
     async def _run(self, connection: socket.socket, tls: ssl.SSLContext | None) -> None:
-        loop, call = asyncio.get_running_loop(), DirectCall(tls)
+        loop, accepted = asyncio.get_running_loop(), Accepted(tls)
         with contextlib.suppress(OSError, HoldfastError), contextlib.ExitStack() as stack:
-            await loop.connect_accepted_socket(lambda: call, connection)
-            stack.callback(call.cancel)
+            await loop.connect_accepted_socket(lambda: accepted, connection)
+            stack.callback(accepted.cancel)
             async with asyncio.timeout(grpc_port.HANDSHAKE_MS / 1000):
-                await call.open()
+                credentials = await accepted.open()
             if self._config.tls is not None:
                 age_s = self._config.tls.connection_age_ms / 1000 * random.uniform(0.9, 1.0)
                 end_s = age_s + min(age_s, grpc_port.AGE_GRACE_MS / 1000)
-                stack.callback(loop.call_later(age_s, call.say_goodbye).cancel)
-                stack.callback(loop.call_later(end_s, call.cancel).cancel)
-            await self._serve(call)
+                stack.callback(loop.call_later(age_s, accepted.say_goodbye).cancel)
+                stack.callback(loop.call_later(end_s, accepted.cancel).cancel)
+            call = Call(self._context.caller(credentials), self._context.now())
+            call.stream = accepted
+            await self._serve(None, call)

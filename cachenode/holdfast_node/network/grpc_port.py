@@ -16,8 +16,11 @@ from holdfast._shared.network.credentials import Pem
 from holdfast_node.config import Config, split_address
 from holdfast_node.limits import KIB, MESSAGE_BYTES_MAX
 from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.grpc_calls import GrpcCalls
 from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.network.relay import Relay
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Methods
 
 log = logging.getLogger(__name__)
 
@@ -78,9 +81,10 @@ def check_free(address: str) -> None:
         probe.close()
 
 
-def server(config: Config, interceptor: Any) -> grpc.aio.Server:
-    """Creates the main server, without services and ports."""
-    return grpc.aio.server(interceptors=(interceptor,), options=[*_options(config, _share(config)).items()])
+def server(config: Config, context: NodeContext, methods: Methods) -> grpc.aio.Server:
+    """Creates the main server, without ports."""
+    options = [*_options(config, _share(config)).items()]
+    return grpc.aio.server(handlers=(GrpcCalls(context, methods),), options=options)
 
 
 def device_options(config: Config) -> dict[str, int]:

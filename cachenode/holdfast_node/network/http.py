@@ -10,10 +10,11 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from tornado import httpserver, httputil, iostream, web
 
+from holdfast_node.monitoring.pages import Page, text
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import Listener, bind
 
@@ -27,19 +28,6 @@ REQUEST_SECONDS_MAX = 10.0
 """For the TLS handshake and the head of a request, and again for its body."""
 
 _NO_TLS = b"HTTP/1.1 400 Bad Request\r\n\r\nthis port does not use TLS: use http://\n"
-
-
-class Page(NamedTuple):
-    """The response for a path."""
-
-    status: int
-    content_type: str
-    body: bytes
-
-
-def text(status: int, body: str) -> Page:
-    """A plain text page."""
-    return Page(status, "text/plain; charset=utf-8", body.encode() + b"\n")
 
 
 class HttpServer:

@@ -1,100 +1,99 @@
-"""Forwards a unary call to the node that can answer it.
+"""A node's channels to other nodes, and the calls that it forwards on them.
 
 A forwarded call carries `holdfast-forwarded: 1` and is not forwarded again, so nodes with outdated maps
-cannot send it back and forth. A redirect is followed once, and only if the node has certainly refused the
-call (NOT_LEADER) and names the leader. A write that another node may have applied is not retried here
-(docs/design/state-machine.md#exactly-once).
-
-There is one channel for each address. All channels are closed with the node.
+cannot send it back and forth. Operations on keys do not come here: see requests/peer_links.py.
 """
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import secrets
 from collections.abc import Callable
-from contextvars import ContextVar
-from typing import Any
+from typing import Any, Final
 
 import grpc
-from holdfast._shared.network.channel_pool import ChannelPool
-from holdfast._shared.network.direct import OPENING, DirectConnection
-from holdfast.errors import HoldfastError, Reason
+from google.protobuf.message import DecodeError
+from google.protobuf.message_factory import GetMessageClass
+from holdfast._shared.network.api_token import ApiToken, Metadata
+from holdfast._shared.network.channels import Channels, refusal_of
+from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.direct import OPENING
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, placement_pb2
 
-from holdfast_node.access.gate import ANONYMOUS, NODE
-from holdfast_node.limits import MESSAGE_BYTES_MAX
-from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.network.direct_port import AS_NODE
-from holdfast_node.requests.caller import FOR_KEY, SECRET_KEY
-from holdfast_node.rpc import errors
+from holdfast_node.access.gate import NODE
 
-FORWARDED_KEY = "holdfast-forwarded"
-HEALTH = "/grpc.health.v1.Health/Check"
-HEALTH_TIMEOUT_S = 0.5
-_OPTIONS = (
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 1000),  # also the timeout of a connection attempt
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    # A node whose host is gone does not close its connections.
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-)
-
-acting_for: ContextVar[str] = ContextVar("acting_for", default=ANONYMOUS)
-"""The caller of the call that is being served, see `Caller.vouched`. `Forwarder.call` passes it on."""
+NODE_KEY: Final = "holdfast-node"
+"""The header with a node's secret. On the direct path it stands in place of the word Bearer."""
+FOR_KEY: Final = "holdfast-for"
+FORWARDED_KEY: Final = "holdfast-forwarded"
+HEALTH: Final = "/grpc.health.v1.Health/Check"
+HEALTH_TIMEOUT_S: Final = 0.5
+METHODS: Final = {
+    method.name: method
+    for module in (cache_pb2, placement_pb2, access_pb2, backup_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+}
 
 
-def was_forwarded(metadata: Any) -> bool:
-    """Whether another node has forwarded this call."""
-    return any(key == FORWARDED_KEY for key, _ in metadata or ())
+class _Secret(ApiToken):
+    """Takes the place of a client's API token."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.text = secrets.token_hex(24)
+        self._metadata = ((NODE_KEY, self.text), (FOR_KEY, NODE))
 
 
-class Forwarder(ChannelPool):
-    """Holds the channels to other nodes and forwards calls on them."""
+class Forwarder(Channels):
+    """See the module docstring."""
 
-    def __init__(self, tls: NodeCertificates | None = None) -> None:
-        super().__init__(_OPTIONS, tls.credentials if tls is not None and tls.dials_tls else None)
-        self._secret = secrets.token_hex(24)
-        self.proof = hashlib.sha256(self._secret.encode()).digest()
+    def __init__(self, credentials: Callable[[], Credentials] | None = None) -> None:
+        """credentials: returns the node's present ones; None: it dials in plaintext."""
+        self._secret = _Secret()
+        super().__init__(credentials, self._secret)
+        self.proof = hashlib.sha256(self._secret.text.encode()).digest()
         """For the hello: other nodes recognise the calls of this one by it."""
 
-    def metadata(self, caller: str = NODE) -> tuple[tuple[str, str], ...]:
-        """For a call that this node makes for a caller, by default for itself."""
-        return ((SECRET_KEY, self._secret), (FOR_KEY, caller))
+    def direct_opening(self, _: str) -> bytes:
+        return OPENING + f"{NODE_KEY} {self._secret.text}".encode()
 
-    async def dial(self, host: str, port: int) -> DirectConnection:
-        """Opens the direct path of another node. Raises OSError."""
-        found = self._credentials() if self._credentials else None
-        context, name = (
-            (found.client_context, found.server_name or host.rstrip(".")) if found else (None, None)
-        )
-        _, connection = await asyncio.get_running_loop().create_connection(
-            DirectConnection, host, port, ssl=context, server_hostname=name
-        )
-        await connection.write(OPENING + f"{AS_NODE} {self._secret}".encode())
-        return connection
+    def metadata(self) -> Metadata:
+        """The headers of a call that this node makes for itself."""
+        return self._secret.metadata()
 
-    async def call(
+    def forwarding(self, caller: str) -> Metadata:
+        """The headers of a call that this node forwards. caller: see `Caller.vouched`."""
+        return (FORWARDED_KEY, "1"), (NODE_KEY, self._secret.text), (FOR_KEY, caller)
+
+    async def ask(
         self,
         address: str,
-        method: str,
+        name: str,
         request: Any,
-        parse: Callable[[bytes], Any],
-        *,
         timeout_s: float,
-        is_write: bool,
+        *,
+        metadata: Metadata | None = None,
+        is_write: bool = False,
+        server_name: str | None = None,
     ) -> Any:
-        """Returns the other node's response. Raises HoldfastError."""
+        """One attempt at a unary method of holdfast.v1. Raises HoldfastError.
+
+        metadata: by default, the node calls for itself. server_name: see `channel`.
+        """
+        method = METHODS[name]
+        call = self.channel(address, server_name).unary_unary(
+            f"/{method.containing_service.full_name}/{name}",
+            request_serializer=type(request).SerializeToString,
+            response_deserializer=GetMessageClass(method.output_type).FromString,
+        )
         try:
-            return await self._once(address, method, request, parse, timeout_s, is_write)
-        except HoldfastError as problem:
-            if problem.reason is not Reason.NOT_LEADER or problem.leader in {"", address}:
-                raise
-            hint = problem.leader
-        return await self._once(hint, method, request, parse, timeout_s, is_write)
+            headers = self.metadata() if metadata is None else metadata
+            return await call(request, timeout=timeout_s, metadata=headers)
+        except grpc.aio.AioRpcError as failure:
+            raise error_of(failure, is_write=is_write) from None
 
     async def lives(self, address: str) -> bool:
         """Whether the node at this address answers a health check.
@@ -102,28 +101,29 @@ class Forwarder(ChannelPool):
         Callers check this before they send a change that must not be sent twice. A suspended process could
         apply the change much later.
         """
-        ask = self.channel(address).unary_unary(HEALTH)
         try:
-            await ask(b"", timeout=HEALTH_TIMEOUT_S, metadata=self.metadata())
+            await self.call(address, HEALTH, b"", HEALTH_TIMEOUT_S)
         except grpc.aio.AioRpcError as failure:
             return failure.code() not in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
         return True
 
-    async def _once(
-        self,
-        address: str,
-        method: str,
-        request: Any,
-        parse: Callable[[bytes], Any],
-        timeout_s: float,
-        is_write: bool,
-    ) -> Any:
-        call = self.channel(address).unary_unary(
-            method, request_serializer=type(request).SerializeToString, response_deserializer=parse
-        )
-        try:
-            return await call(
-                request, timeout=timeout_s, metadata=((FORWARDED_KEY, "1"), *self.metadata(acting_for.get()))
-            )
-        except grpc.aio.AioRpcError as failure:
-            raise errors.from_peer(failure, is_write=is_write) from None
+
+def error_of(failure: grpc.aio.AioRpcError, *, is_write: bool) -> HoldfastError:
+    """The error of a call to another node.
+
+    If its trailers hold no HoldfastError, the connection failed, and a write may have taken effect.
+    """
+    try:
+        found = refusal_of(failure)
+    except (DecodeError, ValueError):
+        found = None
+    if found is not None:
+        return found
+    if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+        message = "the node that was asked runs a version without this method"
+        return error(Reason.INVALID, message, field="method")
+    outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
+    if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+        return error(Reason.DEADLINE, "the deadline passed before the other node answered", outcome=outcome)
+    reason = Reason.LEADERSHIP_LOST if is_write else Reason.STOPPED
+    return error(reason, f"the node that was asked did not answer: {failure.details()}", outcome=outcome)

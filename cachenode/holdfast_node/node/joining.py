@@ -8,14 +8,18 @@ for replicas that it has lost (docs/design/replication.md#replicas-and-connectio
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import logging
+import math
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import grpc
+from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import map_of
+from holdfast._shared.retry import Policy, may_pass
+from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node import node_messages
@@ -27,20 +31,15 @@ from holdfast_node.data_directory import (
     refuse_strangers,
 )
 from holdfast_node.feature_levels import LEVEL_MAX
-from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node_messages import ClusterMetadata, NodeMetadata
-from holdfast_node.rpc import errors
 
 log = logging.getLogger(__name__)
 
-METHOD = "/holdfast.v1.Placement/JoinCluster"
-LIST_METHOD = "/holdfast.v1.Placement/ListNodes"
-MAP_METHOD = "/holdfast.v1.Placement/GetMap"
-ATTEMPTS = 20
-PAUSE_S = 0.5
+PATIENCE_S = 10.0
+"""For a node to start, or for the placement group to elect a leader."""
 TIMEOUT_S = 5.0
-_FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED)
+_POLICY = Policy(no_quorum_patience_ms=math.inf, pause_ms_max=500)
 
 
 class JoinRefusedError(Exception):
@@ -54,10 +53,10 @@ class Joined(NamedTuple):
     news: ClusterMetadata
 
 
-async def settle(config: Config) -> tuple[Config, Joined | None]:
+async def settle(config: Config, connect: Callable[[], Forwarder]) -> tuple[Config, Joined | None]:
     """Returns the configuration with cluster and node id, and the cluster's answer if it had to be asked.
 
-    Raises JoinRefusedError, DirectoryRefusedError.
+    connect: makes the channels, if they are needed. Raises JoinRefusedError, DirectoryRefusedError.
     """
     if not config.join:
         return config, None
@@ -67,7 +66,7 @@ async def settle(config: Config) -> tuple[Config, Joined | None]:
     if known is None:
         refuse_strangers(config.data_dir)
     incarnation = known.incarnation if known is not None else new_incarnation()
-    answer = await _ask(config, incarnation, is_known=known is not None)
+    answer = await _ask(config, connect(), incarnation, is_known=known is not None)
     if known is not None and (known.cluster_id, known.node) != (answer.cluster_id, answer.node):
         raise DirectoryRefusedError(
             f"data directory {config.data_dir} belongs to node {known.node} of cluster {known.cluster_id!r};"
@@ -86,8 +85,7 @@ async def settle(config: Config) -> tuple[Config, Joined | None]:
     )
 
 
-def _check_cluster(config: Config, map_response: bytes) -> None:
-    found = pb.GetMapResponse.FromString(map_response).cluster_id
+def _check_cluster(config: Config, found: str) -> None:
     if found != config.cluster_id:
         raise JoinRefusedError(
             f"{config.join} is a node of cluster {found!r}, and the configuration names"
@@ -104,21 +102,9 @@ def _has_news(path: Path) -> bool:
         return False
 
 
-async def _kept_address(channel: grpc.aio.Channel, incarnation: int, metadata: Any) -> str:
-    """The address that the cluster has stored for this node. Empty if unknown."""
-    call = channel.unary_unary(
-        LIST_METHOD,
-        request_serializer=pb.ListNodesRequest.SerializeToString,
-        response_deserializer=pb.ListNodesResponse.FromString,
-    )
-    try:
-        nodes = (await call(pb.ListNodesRequest(), timeout=TIMEOUT_S, metadata=metadata)).nodes
-    except grpc.aio.AioRpcError:
-        return ""
-    return next((node.address for node in nodes if node.incarnation == incarnation), "")
-
-
-async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinClusterResponse:
+async def _ask(
+    config: Config, channels: Forwarder, incarnation: int, *, is_known: bool
+) -> pb.JoinClusterResponse:
     """Sends JoinCluster until it is answered. is_known: the node has an id and only needs the others'
     addresses.
 
@@ -135,40 +121,34 @@ async def _ask(config: Config, incarnation: int, *, is_known: bool) -> pb.JoinCl
         program_level=LEVEL_MAX,
         peer_port=config.advertised_peer_port,
     )
-    problem = ""
     sends_token = config.join_token and config.tls_mode == "require"
-    metadata = [("authorization", f"Bearer {config.join_token}")] if sends_token else []
-    channels = Forwarder(NodeCertificates(config) if config.tls is not None else None)
-    try:
-        for _ in range(ATTEMPTS):
-            channel = channels.channel(config.join)
-            call = channel.unary_unary(
-                METHOD,
-                request_serializer=pb.JoinClusterRequest.SerializeToString,
-                response_deserializer=pb.JoinClusterResponse.FromString,
-            )
+    headers = (("authorization", f"Bearer {config.join_token}"),) if sends_token else ()
+    ask = partial(channels.ask, config.join, timeout_s=TIMEOUT_S, metadata=headers)
+    refusal = f"this node cannot join through {config.join}"
+
+    async def send(*_: object) -> Any:
+        try:
             if is_known:
-                request.address = await _kept_address(channel, incarnation, metadata) or config.advertise
-            try:
-                if config.cluster_id:
-                    get_map = channel.unary_unary(MAP_METHOD)
-                    _check_cluster(config, await get_map(b"", timeout=TIMEOUT_S, metadata=metadata))
-                answer: pb.JoinClusterResponse = await call(request, timeout=TIMEOUT_S, metadata=metadata)
-            except grpc.aio.AioRpcError as failure:
-                problem = str(errors.from_peer(failure, is_write=False))
-                cause = await channels.diagnose(config.join, failure.details() or "")
-                if failure.code() in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
-                    cause = "the cluster has rights: set HOLDFAST_JOIN_TOKEN to the token of an administrator"
-                if cause or failure.code() in _FINAL:
-                    raise JoinRefusedError(
-                        f"this node cannot join through {config.join}: {cause or problem}"
-                    ) from None
-                await asyncio.sleep(PAUSE_S)
-            else:
-                return answer
+                kept = (await ask("ListNodes", pb.ListNodesRequest())).nodes
+                request.address = next((n.address for n in kept if n.incarnation == incarnation), "")
+                request.address = request.address or config.advertise
+            if config.cluster_id:
+                _check_cluster(config, (await ask("GetMap", pb.GetMapRequest())).cluster_id)
+            return await ask("JoinCluster", request)
+        except HoldfastError as problem:
+            if cause := await channels.diagnose(config.join, problem.message):
+                raise JoinRefusedError(f"{refusal}: {cause}") from None
+            raise
+
+    try:
+        answer: pb.JoinClusterResponse = await call_any([config.join], send, _POLICY, PATIENCE_S)
+    except HoldfastError as problem:
+        why = str(problem)
+        if problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
+            why = "the cluster has rights: set HOLDFAST_JOIN_TOKEN to the token of an administrator"
+        elif may_pass(problem.reason):
+            why += ". If no node serves there, correct --join, or start that node first"
+        raise JoinRefusedError(f"{refusal}: {why}") from None
     finally:
         await channels.close()
-    raise JoinRefusedError(
-        f"this node cannot join through {config.join}: {problem}. If no node serves there, correct --join, or"
-        " start that node first"
-    )
+    return answer

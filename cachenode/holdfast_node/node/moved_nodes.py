@@ -17,18 +17,16 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-import grpc
+from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.config import Config, local_address, split_address
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.forwarder import Forwarder
-from holdfast_node.rpc import errors
 
 log = logging.getLogger(__name__)
 
-METHOD = "/holdfast.v1.Placement/"
 TIMEOUT_S = 5.0
 PAUSE_S = 0.5
 PAUSE_LAST_S = 10.0
@@ -105,7 +103,7 @@ class AddressUpdates:
     async def _announce(self) -> None:
         """Reports the address of this node to the placement group."""
         config = self._config
-        nodes = await self._ask(self._itself, "ListNodes", pb.ListNodesRequest(), pb.ListNodesResponse)
+        nodes = await self._ask(self._itself, "ListNodes", pb.ListNodesRequest())
         if nodes is None or not any(self._is_me(node) for node in nodes.nodes):
             return  # the placement group has no leader yet, or does not know this node
         request = pb.JoinClusterRequest(
@@ -116,7 +114,7 @@ class AddressUpdates:
             program_level=LEVEL_MAX,
             peer_port=self._peer_port(),
         )
-        if await self._ask(self._itself, "JoinCluster", request, pb.JoinClusterResponse, logs_refusals=True):
+        if await self._ask(self._itself, "JoinCluster", request, logs_refusals=True):
             log.info("node.moved node=%d address=%s", config.node, config.advertise)
 
     def _is_me(self, node: pb.Node) -> bool:
@@ -130,30 +128,24 @@ class AddressUpdates:
         for address in dict.fromkeys([self._config.join, *there[:1]]):
             if not address:
                 continue
-            answer = await self._ask(address, "ListNodes", pb.ListNodesRequest(), pb.ListNodesResponse)
+            answer = await self._ask(address, "ListNodes", pb.ListNodesRequest())
             for node in answer.nodes if answer is not None else ():
                 is_there = node.state == pb.Node.STATE_UP
                 if is_there and node.id in missing and node.address != self._book.address(node.id):
                     self._moved(node.id, node.address)
 
-    async def _ask(
-        self, address: str, name: str, request: Any, response: Any, *, logs_refusals: bool = False
-    ) -> Any:
+    async def _ask(self, address: str, name: str, request: Any, *, logs_refusals: bool = False) -> Any:
         """Returns the answer, or None. logs_refusals: log each new reason of a refusal once."""
         host = split_address("advertise", self._config.advertise)[0] if address == self._itself else None
-        call = self._channels.channel(address, host).unary_unary(
-            METHOD + name,
-            request_serializer=type(request).SerializeToString,
-            response_deserializer=response.FromString,
-        )
         try:
-            return await call(request, timeout=TIMEOUT_S, metadata=self._channels.metadata())
-        except grpc.aio.AioRpcError as failure:
-            why = str(errors.from_peer(failure, is_write=False))
+            return await self._channels.ask(address, name, request, TIMEOUT_S, server_name=host)
+        except HoldfastError as failure:
+            why = str(failure)
             if logs_refusals and why != self._last_refusal:
                 self._last_refusal = why
                 log.warning(
                     "node.move_refused: the cluster does not take %s for this node's address: %s",
-                    self._config.advertise, why,
-                )  # fmt: skip
+                    self._config.advertise,
+                    why,
+                )
             return None

@@ -1,4 +1,7 @@
-"""Serves calls in batches, queues those that will be in time, and tells the others when to return.
+"""Decides which work a node accepts, which waits, and when the rest should return.
+
+Every frame and every unary operation passes `refusal`. Calls of devices take several operations each, so they
+first wait in a `Queue`, and are served in batches.
 
 gRPC hands over one call in each pass of the event loop. If each started at once, each would pay for a Raft
 round and a disk sync of its own, and the rest would wait inside gRPC, where nobody can answer them. So calls
@@ -14,21 +17,23 @@ import asyncio
 import random
 from collections import Counter, deque
 from collections.abc import Callable
-from contextvars import ContextVar
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
+
+from holdfast_node import limits
+from holdfast_node.requests.context import NodeContext
 
 BATCH_MAX: Final = 24
 FEW: Final = 4
 """A call joins a running batch that has fewer calls left than this, unless others wait."""
 QUIET_S: Final = 0.002
-"""A batch starts when no call has arrived for so long."""
+"""A batch starts when no call has arrived for this long."""
 COLLECT_S_MAX: Final = 0.03
 URGENT_S: Final = 15.0
 """When a refused call has less time left than this, others are about to expire inside gRPC."""
 REFUSE_S_MAX: Final = 0.4
-"""Only then does a batch wait so long for them, because a refusal costs half as much as a Sync."""
+"""Only then does a batch wait this long for them, because a refusal costs half as much as a Sync."""
 BATCH_S_MAX: Final = 0.5
 """A call that takes longer is waiting for its shard. Until it ends, calls for that shard hold up no batch.
 
@@ -36,15 +41,43 @@ A busy node must stay well below this. Otherwise batches pile up, and all other 
 """
 URGENT_FOR_S: Final = 0.1
 SLOW_MAX: Final = 256
-"""With so many such calls for one shard, its new ones are refused: their retries would fill the node."""
+"""With this many such calls for one shard, its new ones are refused: their retries would fill the node."""
 WAITING_MAX: Final = 512
 """With thousands of open calls, a pass of the garbage collector takes long enough to cause an election."""
 RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
-"""After so long without a full batch, the times that were given out are forgotten."""
+"""After this long without a full batch, the times that were given out are forgotten."""
 
-on_start: ContextVar[Callable[[], None]] = ContextVar("on_start", default=lambda: None)
-"""Called when the call of this task leaves a queue. The device port then sends the next one."""
+# Retry delay of refused callers: at least this, plus a random part of the time that the node needs for the
+# operations it has accepted.
+BUSY_RETRY_MS: Final = 50
+BUSY_RETRY_MS_MAX: Final = 1000
+
+
+def refusal(context: NodeContext, size_bytes: int, operations: int, timeout_ms: int) -> HoldfastError | None:
+    """Why the node does not accept these operations now. The caller counts accepted ones in `traffic`."""
+    traffic = context.traffic
+    if context.closing:
+        return error(Reason.STOPPED, "the node is shutting down")
+    if not operations:
+        return None
+    # A timeout above the default does not raise the limit: a patient caller must not take the room of others.
+    milliseconds = max(1000, min(timeout_ms or limits.TIMEOUT_MS_DEFAULT, limits.TIMEOUT_MS_DEFAULT))
+    operations_max = limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND * milliseconds // 1000
+    if traffic.in_flight_bytes + size_bytes > limits.NODE_IN_FLIGHT_BYTES_MAX:
+        held = f"{limits.NODE_IN_FLIGHT_BYTES_MAX} bytes"
+    elif traffic.in_flight_operations + operations > operations_max:
+        held = f"{traffic.in_flight_operations} operations"
+    else:
+        return None
+    message = f"the node holds {held} of unanswered requests"
+    return error(Reason.BUSY, message, retry_after_ms=retry_after_ms(context))
+
+
+def retry_after_ms(context: NodeContext) -> int:
+    """A random delay, so that callers refused together do not retry together."""
+    needs_ms = 1000 * context.traffic.in_flight_operations // limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND
+    return BUSY_RETRY_MS + random.randrange(max(BUSY_RETRY_MS, min(BUSY_RETRY_MS_MAX, needs_ms)))
 
 
 def _busy(wait_s: float) -> HoldfastError:
@@ -57,20 +90,20 @@ class ReturnTimes:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self.booked_until = 0.0
+        self.reserved_until = 0.0
 
     def refusal(self, waiting: int, call_s: float) -> HoldfastError:
-        """BUSY, with a time behind so many waiting calls, each of which takes `call_s`."""
+        """BUSY, with a time behind the waiting calls, each of which takes `call_s`."""
         now = self._now()
-        wait_s = max(self.booked_until - now, waiting * call_s, RETURN_S_MIN) + call_s
+        wait_s = max(self.reserved_until - now, waiting * call_s, RETURN_S_MIN) + call_s
         if wait_s >= RETURN_S_MAX:
             return _busy(wait_s * random.uniform(0.5, 1))
-        self.booked_until = now + wait_s
+        self.reserved_until = now + wait_s
         return _busy(wait_s)
 
 
-class Admission:
-    """One queue."""
+class Queue:
+    """Calls of devices that wait for their batch."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -84,17 +117,17 @@ class Admission:
         self._times = ReturnTimes(now)
         self._is_full = False
 
-    async def enter(self, timeout_s: float, group: int = 0, *, books: bool = True) -> Callable[[], None]:
+    async def enter(self, timeout_s: float, group: int = 0, *, reserves: bool = True) -> Callable[[], None]:
         """Waits for a batch. Returns the function to call when the work is done, or waits for other calls.
 
-        Raises BUSY. books: with a time of its own; otherwise with a short one.
+        Raises BUSY. reserves: the refusal reserves a time to return; otherwise it names a short one.
         """
-        self._arrived_at, patience_s = self._now(), timeout_s / 2
+        self._arrived_at, patience_s = self._now(), limits.WAIT_SHARE * timeout_s
         room = min(WAITING_MAX, max(BATCH_MAX, patience_s / self._call_s))
         if len(self._waiting) > room or self._started[group] >= SLOW_MAX:
-            if books and timeout_s < URGENT_S:
+            if reserves and timeout_s < URGENT_S:
                 self._urgent_at = self._arrived_at
-            raise self._refusal(books)
+            raise self._refusal(reserves)
         turn = asyncio.get_running_loop().create_future()
         if not self._waiting and 0 < len(self._working) < FEW:
             turn.set_result(None)
@@ -104,12 +137,11 @@ class Admission:
         if self._timer is None:  # not at once: the device port hands over many calls in one pass
             self._timer = asyncio.get_running_loop().call_soon(self._start)
         try:
-            async with asyncio.timeout(1.5 * patience_s):
+            async with asyncio.timeout(patience_s):
                 await turn
         except (TimeoutError, asyncio.CancelledError) as problem:
             self._leave(turn)
-            raise (self._refusal(books) if isinstance(problem, TimeoutError) else problem) from None
-        on_start.get()()
+            raise (self._refusal(reserves) if isinstance(problem, TimeoutError) else problem) from None
         self._started[group] += 1
         left = [turn]
 
@@ -131,7 +163,7 @@ class Admission:
         self._is_full = len(self._working) == BATCH_MAX
         if self._is_full:
             if self._now() - self._full_at > CALM_S:
-                self._times.booked_until = 0.0
+                self._times.reserved_until = 0.0
             self._full_at = self._now()
         self._timer = asyncio.get_running_loop().call_later(BATCH_S_MAX, self._end) if self._working else None
 
@@ -163,5 +195,7 @@ class Admission:
         else:
             self._start()
 
-    def _refusal(self, books: bool) -> HoldfastError:
-        return self._times.refusal(len(self._waiting), self._call_s) if books else _busy(random.uniform(1, 3))
+    def _refusal(self, reserves: bool) -> HoldfastError:
+        return (
+            self._times.refusal(len(self._waiting), self._call_s) if reserves else _busy(random.uniform(1, 3))
+        )

@@ -1,20 +1,20 @@
-"""Encodes the replies of one stream as responses of bounded size, in order.
+"""Encodes replies as responses of bounded size, for one stream or for the gateway.
 
 Invariants:
-- Every reply is sent, whole or in parts. Each part names the applied index of the state it was read from.
+- Every reply is encoded, whole or in parts. Each part names the applied index of the state it was read from.
 - Values are copied from the state only when a response is encoded. A slow reader therefore costs the memory
   of its keys, not of its values.
-- A response above RESPONSE_FREE_BYTES needs a memory reservation (unsent.py). While it waits, the replies
-  before the first large one are still sent. A read that has waited for most of its time is refused with BUSY.
-
-cache_stream.py receives the requests.
+- A response above RESPONSE_FREE_BYTES needs a memory reservation (unsent.py). While large results wait for
+  it, small ones pass them. A read that has waited for most of its time is refused with BUSY.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from typing import Any
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
@@ -23,82 +23,36 @@ from holdfast_node import limits
 from holdfast_node.cache.op import PUT, TXN, Op, row_count
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.sessions import value_bytes
+from holdfast_node.requests import messages
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.unsent import SHARED, Place, Unsent
-from holdfast_node.rpc import convert
+from holdfast_node.requests.executor import Reply
+from holdfast_node.requests.unsent import Ticket
 from holdfast_node.shard.answer_size import too_large
 from holdfast_node.shard.hot_keys import row_keys
 from holdfast_node.shard.reads import Read
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes
 
-_PONG = pb.StreamResponse(pong=True).SerializeToString()
-# Share of a read's timeout that it may wait for memory. The rest is for the refusal to arrive in time.
-WAIT_SHARE = 0.9
 # Interval of checks for stalled clients while this stream waits.
 CHECK_S = 1.0
-
-
-class Frame:
-    """A frame with unanswered operations.
-
-    Attributes:
-        left: operations whose results have not been sent.
-        working: operations that have no result yet, each row of columns counted as one.
-    """
-
-    __slots__ = ("began", "left", "size_bytes", "working")
-
-    def __init__(self, size_bytes: int, operations: int, began: float) -> None:
-        self.size_bytes = size_bytes
-        self.left = operations
-        self.working = 0
-        self.began = began
-
-
-class Reply:
-    """The reply of one shard to its part of a frame.
-
-    Attributes:
-        outcome: the results; or a read that is ready to be taken; or the error for all remaining operations.
-        owed: bytes reserved for values in the results of writes.
-        at: how many of `ops` have been encoded.
-    """
-
-    __slots__ = ("applied_index", "at", "frame", "ops", "outcome", "owed", "shard")
-
-    def __init__(
-        self,
-        frame: Frame,
-        shard: Shard | None,
-        ops: Sequence[Op],
-        outcome: Outcomes | Read | HoldfastError,
-        applied_index: int = 0,
-        owed: int = 0,
-    ) -> None:
-        self.frame = frame
-        self.shard = shard
-        self.ops = ops
-        self.outcome = outcome
-        self.applied_index = applied_index
-        self.owed = owed
-        self.at = 0
+CHECK_S_MIN = 0.02
 
 
 class Answers:
-    """The unsent replies of one stream. `wake` is called when there may be something to send."""
+    """Unsent replies. `wake` is called when there may be something to take."""
 
-    def __init__(self, served: NodeContext, wake: Callable[[], None], unsent: Unsent = SHARED) -> None:
-        self._served = served
-        self._unsent = unsent
+    def __init__(self, context: NodeContext, wake: Callable[[], None], *, counts_errors: bool = True) -> None:
+        """counts_errors: False if an error ends only an attempt, not the operation."""
+        self._context = context
+        self._unsent = context.unsent
         self._wake = wake
+        self._count_error: Callable[..., None] = context.traffic.failed if counts_errors else lambda *_: None
         self._replies: deque[Reply] = deque()
-        self._place: Place | None = None
+        # Replies that wait for memory, each with the time at which it is refused.
+        self._large: deque[tuple[Reply, float]] = deque()
+        self._ticket: Ticket | None = None
         self._check: asyncio.TimerHandle | None = None
-        self._refuse_at = 0.0
-        self.welcome = b""
-        self.goodbye = False
-        self.pong = False
+        self._check_at = math.inf
 
     def add(self, reply: Reply) -> None:
         """Appends a reply."""
@@ -107,72 +61,64 @@ class Answers:
 
     def close(self) -> None:
         """Drops everything after the client has disconnected."""
-        for reply in self._replies:
+        for reply in (*self._replies, *(reply for reply, _ in self._large)):
             self._unsent.settle(reply.owed)
         self._replies.clear()
+        self._large.clear()
         self._leave_queue()
-        self.has_left()
-
-    def has_left(self) -> None:
-        """Releases the memory of the last response once it is sent."""
-        self._unsent.release(self)
+        self.release()
 
     # ---- responses ------------------------------------------------------------------
 
-    def next_response(self) -> tuple[bytes | None, list[tuple[Frame, int]]]:
-        """The next response, or None, and for each frame in it the number of operations answered."""
-        if self.welcome:
-            response, self.welcome = self.welcome, b""
-            return response, []
-        if self.pong:
-            self.pong = False
-            return _PONG, []
-        if not self._replies and not self.goodbye:
-            return None, []
-        answered: list[tuple[Frame, int]] = []
-        message = pb.StreamResponse(goodbye=self.goodbye)
-        is_free = self._is_small_only()
-        self._fill(message, answered, is_free=is_free)
-        if not answered and not self.goodbye:
-            self._join_queue()
-            return None, []
-        self.goodbye = False
-        data = message.SerializeToString()
-        if not is_free:
-            self._leave_queue()
-            if len(data) > limits.RESPONSE_FREE_BYTES:
-                self._unsent.hold(self, len(data), self._served.now())
-        return data, answered
+    def take(self) -> tuple[pb.StreamResponse, list[tuple[Any, int]], int]:
+        """The next response, the batch and number of operations of each of its parts, and about its size.
 
-    def _is_small_only(self) -> bool:
-        if self._place is not None:
-            return not self._place.granted
-        return not self._unsent.has_room
-
-    def _fill(self, message: pb.StreamResponse, answered: list[tuple[Frame, int]], *, is_free: bool) -> None:
-        room = limits.RESPONSE_FREE_BYTES if is_free else limits.RESPONSE_BYTES
-        replies = self._replies
-        while replies and room > 0:
-            reply = replies[0]
+        If it has parts, call `hold` at once, and `release` when it has been sent.
+        """
+        response, answered = pb.StreamResponse(), list[tuple[Any, int]]()
+        has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
+        size = room = limits.RESPONSE_BYTES if has_room else limits.RESPONSE_FREE_BYTES
+        while room > 0 and (self._replies or (has_room and self._large)):
+            has_waited = has_room and bool(self._large)
+            reply = self._large[0][0] if has_waited else self._replies[0]
             before = reply.at
             # A result larger than the remaining room is sent in a response of its own.
-            room -= self._encode(reply, message.answers.add(), room, within=is_free, alone=not answered)
+            room -= self._encode(reply, response.answers.add(), room, within=not has_room, alone=not answered)
             if reply.at == before:
-                del message.answers[-1]
-                return
-            answered.append((reply.frame, reply.at - before))
+                del response.answers[-1]
+                if answered:
+                    break
+                self._wait_for_memory(self._replies.popleft())
+                continue
+            answered.append((reply.batch, reply.at - before))
             if reply.at == len(reply.ops):
-                replies.popleft()
+                (self._large if has_waited else self._replies).popleft()
                 if reply.owed:
                     self._unsent.settle(reply.owed)
+        if not answered:
+            self._renew_ticket()
+        return response, answered, size - room
+
+    def hold(self, size_bytes: int) -> None:
+        """Counts the memory of the response that was just taken."""
+        if size_bytes > limits.RESPONSE_FREE_BYTES:
+            self._unsent.hold(self, size_bytes, self._context.now())
+        if self._ticket is not None and self._ticket.granted:
+            self._leave_queue()
+
+    def release(self) -> None:
+        """Releases the memory of the last response."""
+        self._unsent.release(self)
 
     def _encode(self, reply: Reply, answers: pb.Answers, room: int, *, within: bool, alone: bool) -> int:
         """Encodes as much of the reply as there is room for. Returns the size.
 
         within: encode nothing that exceeds the room, even if the response stays empty.
         """
-        served, shard, outcome = self._served, reply.shard, reply.outcome
-        answers.node = served.node
+        context, shard, outcome = self._context, reply.shard, reply.outcome
+        answers.node = context.node
+        if reply.batch.tag:
+            answers.tag = reply.batch.tag
         if shard is not None:
             answers.stamp_ms = shard.stamp_ms()
             answers.leader = shard.leader or 0
@@ -184,19 +130,19 @@ class Answers:
             results, level, applied_index, age_ms = taken
             answers.level = level  # type: ignore[assignment]
             if shard is not None and shard.hot_reads.hot:
-                skip = served.key_offset(shard.entry.namespace)
+                skip = context.key_offset(shard.entry.namespace)
                 hot = shard.hot_reads.hot.intersection(
                     row_keys(reply.ops[reply.at : reply.at + len(results)])
                 )
                 answers.hot_keys.extend(place[skip:] for place in hot)
             if age_ms is not None:
                 answers.age_ms = age_ms
-            served.traffic.reads += row_count(reply.ops[reply.at : reply.at + len(results)])
+            context.traffic.reads += row_count(reply.ops[reply.at : reply.at + len(results)])
         elif isinstance(outcome, HoldfastError):
             return self._encode_error(reply, answers, outcome)
         else:
             results = outcome if not reply.owed else _next_results(reply, outcome, room, within, alone)
-            served.traffic.writes += row_count(reply.ops[reply.at : reply.at + len(results)])
+            context.traffic.writes += row_count(reply.ops[reply.at : reply.at + len(results)])
         assert shard is not None, "a result has a shard"
         answers.applied_index = applied_index
         token = answers.token
@@ -204,24 +150,24 @@ class Answers:
         return self._encode_results(reply, shard, answers, results)
 
     def _encode_error(self, reply: Reply, answers: pb.Answers, problem: HoldfastError) -> int:
-        message = convert.error_message(problem)
+        message = messages.error_message(problem)
         add = answers.results.add
         left = reply.ops[reply.at :]
         for op in left:
             add(sequence=op.sequence, error=message)
         reply.at = len(reply.ops)
-        self._served.traffic.failed(problem.reason, row_count(left))
+        self._count_error(problem.reason, row_count(left))
         return len(left) * 16 + message.ByteSize() * len(left)
 
     def _encode_results(self, reply: Reply, shard: Shard, answers: pb.Answers, outcome: Outcomes) -> int:
-        results, add_result, traffic = answers.results, convert.add_result, self._served.traffic
+        results, add_result = answers.results, messages.add_result
         units = shard.entry.units
         size = 0
         ops = reply.ops[reply.at :] if reply.at else reply.ops
         for op, result in zip(ops, outcome, strict=False):
             if isinstance(result, HoldfastError):
-                results.add(sequence=op.sequence, error=convert.error_message(result))
-                traffic.failed(result.reason)
+                results.add(sequence=op.sequence, error=messages.error_message(result))
+                self._count_error(result.reason)
             elif op[1] <= PUT and not result[0]:
                 # The hot path: a successful Get or Put, inlined.
                 value = result[2]
@@ -230,42 +176,55 @@ class Answers:
             else:
                 size += add_result(results, op[0], result, units)
                 if result[0]:
-                    traffic.failed(result[0])
+                    self._count_error(result[0])
         reply.at += len(outcome)
         return size
 
     # ---- room -----------------------------------------------------------------------
 
-    def _join_queue(self) -> None:
-        if self._place is not None:
-            return
-        now, outcome = self._served.now(), self._replies[0].outcome
+    def _wait_for_memory(self, reply: Reply) -> None:
+        now, outcome = self._context.now(), reply.outcome
         # The results of a write exist since it was applied, so it cannot be refused any more.
-        self._refuse_at = now + WAIT_SHARE * (outcome.deadline - now) if isinstance(outcome, Read) else 0.0
-        self._place = self._unsent.queue(self._wake)
-        self._check_later(now)
+        left_s = outcome.deadline - now if isinstance(outcome, Read) else math.inf
+        refuse_at = now + limits.WAIT_SHARE * left_s
+        self._large.append((reply, refuse_at))
+        if self._check is not None and refuse_at < self._check_at:
+            self._check_later(refuse_at)
+
+    def _renew_ticket(self) -> None:
+        """Is in the queue for memory exactly while a reply waits for it."""
+        if not self._large:
+            self._leave_queue()
+        elif self._ticket is None:
+            self._ticket = self._unsent.queue(self._wake)
+            self._check_later(min(refuse_at for _, refuse_at in self._large))
 
     def _leave_queue(self) -> None:
-        if self._place is not None:
-            self._unsent.leave(self._place)
-            self._place = None
+        ticket, self._ticket = self._ticket, None
+        if ticket is not None:
+            self._unsent.leave(ticket)
         if self._check is not None:
             self._check.cancel()
             self._check = None
 
-    def _check_later(self, now: float) -> None:
-        pause = min(CHECK_S, max(0.0, self._refuse_at - now)) if self._refuse_at else CHECK_S
-        self._check = asyncio.get_running_loop().call_later(pause, self._check_queue)
+    def _check_later(self, refuse_at: float) -> None:
+        if self._check is not None:
+            self._check.cancel()
+        now = self._context.now()
+        pause_s = min(CHECK_S, max(CHECK_S_MIN, refuse_at - now))
+        self._check_at = now + pause_s
+        self._check = asyncio.get_running_loop().call_later(pause_s, self._check_queue)
 
     def _check_queue(self) -> None:
-        now, unsent = self._served.now(), self._unsent
-        unsent.skip_stalled(now)
-        if not self._refuse_at or now < self._refuse_at:
-            self._check_later(now)
-            return
-        self._leave_queue()
-        self._replies[0].outcome = unsent.refusal()
-        self._wake()
+        now, waiting, self._large = self._context.now(), self._large, deque()
+        self._unsent.skip_stalled(now)
+        for reply, refuse_at in waiting:
+            if now < refuse_at:
+                self._large.append((reply, refuse_at))
+            else:
+                reply.outcome = self._unsent.refusal()
+                self.add(reply)
+        self._check_later(min((refuse_at for _, refuse_at in self._large), default=math.inf))
 
 
 def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alone: bool) -> Outcomes:
@@ -277,14 +236,14 @@ def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alon
         must_be_alone = size > limits.VALUE_BYTES_MAX and (found or not alone)
         if must_be_alone or (within and size > room):
             break
-        found.append(result if isinstance(result, HoldfastError) else client_result(op, result, size))
+        found.append(result if isinstance(result, HoldfastError) else _client_result(op, result, size))
         room -= size
         if room <= 0:
             break
     return found
 
 
-def client_result(op: Op, result: OpResult, size_bytes: int) -> OpResult | HoldfastError:
+def _client_result(op: Op, result: OpResult, size_bytes: int) -> OpResult | HoldfastError:
     """The result of a write as the client receives it: an error if its values cannot be returned.
 
     size_bytes: total size of the values in the result.

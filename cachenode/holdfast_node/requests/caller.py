@@ -26,12 +26,29 @@ from holdfast_node.access.gate import ANONYMOUS, LOCAL, NODE, Claim, Gate
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
 from holdfast_node.access.table import NAME
 from holdfast_node.cache.op import KIND_NAMES, PUT, Op
-from holdfast_node.network.direct_port import AS_NODE
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
-SECRET_KEY: Final = AS_NODE
-FOR_KEY: Final = "holdfast-for"
 _CLEARED: Final = ":cleared"
+
+
+class Credentials(NamedTuple):
+    """What a port knows about a caller. None: the call has no such header.
+
+    Attributes:
+        authorization: the header with an API token.
+        node_secret, acting_for: the headers of a node that forwards.
+        common_names, dns_names: of the certificate that TLS has verified.
+        is_local: it has come through the Unix socket in the data directory.
+        peer: the client's address, for the audit log.
+    """
+
+    authorization: str | None = None
+    node_secret: str | None = None
+    acting_for: str = NODE
+    common_names: tuple[str, ...] = ()
+    dns_names: tuple[str, ...] = ()
+    is_local: bool = False
+    peer: str = ""
 
 
 class NodeProofs(NamedTuple):
@@ -42,54 +59,47 @@ class NodeProofs(NamedTuple):
 
 
 class Caller:
-    """The caller of one call or stream. Reads nothing of it until it is asked. Checks raise HoldfastError."""
+    """The caller of one call or stream. Checks raise HoldfastError."""
 
-    def __init__(self, gate: Gate, context: Any, proofs: NodeProofs) -> None:
+    def __init__(self, gate: Gate, credentials: Credentials, proofs: NodeProofs) -> None:
         self._gate = gate
-        self._context = context
+        self._credentials = credentials
         self._proofs = proofs
-        self._is_cleared = False
+        self._is_cleared = self._is_node = False
 
-    @cached_property
-    def _metadata(self) -> dict[str, str]:
-        return dict(tuple(self._context.invocation_metadata() or ()))
-
-    @cached_property
-    def is_forwarded(self) -> bool:
-        """Whether a node of this cluster has made the call."""
-        secret = self._metadata.get(SECRET_KEY)
-        if secret is None:
-            return False
-        if self._proofs.by_secret(hashlib.sha256(secret.encode()).digest()) or self._connected_as() == NODE:
-            return True
-        if self._gate.enabled:
+    @property
+    def is_node(self) -> bool:
+        """Whether a node of this cluster has made the call. Its proof may arrive while a stream is open."""
+        secret = self._credentials.node_secret
+        if self._is_node or secret is None:
+            return self._is_node
+        proof = hashlib.sha256(secret.encode(errors="replace")).digest()
+        self._is_node = self._proofs.by_secret(proof) or self._connected_as() == NODE
+        if self._gate.enabled and not self._is_node:
             raise error(Reason.STOPPED, "the calling node is not connected to this one")
-        return False
+        return self._is_node
 
     @cached_property
     def claim(self) -> Claim:
-        if self.is_forwarded:
-            return _forwarded(self._metadata.get(FOR_KEY, NODE))
-        if "authorization" in self._metadata:
-            return Claim.of_authorization(self._metadata["authorization"])
+        if self.is_node:
+            return _forwarded(self._credentials.acting_for)
+        if self._credentials.authorization is not None:
+            return Claim.of_authorization(self._credentials.authorization)
         return Claim(self._connected_as())
 
     def _connected_as(self) -> str:
-        facts = self._context.auth_context()
-        if list(facts.get("transport_security_type", ())) == [b"local"]:
+        common = self._credentials.common_names
+        if self._credentials.is_local:
             return LOCAL
-        common, hosts = (
-            [n.decode(errors="replace") for n in facts.get(k, ())] for k in ("x509_common_name", "peer_dns")
-        )
-        if self._proofs.by_names([*common, *hosts]):
+        if self._proofs.by_names([*common, *self._credentials.dns_names]):
             return NODE
         return common[0] if common and NAME.fullmatch(common[0]) else ANONYMOUS
 
     def of_frame(self, forwarded_for: str) -> Caller:
         """The caller of one frame of this stream."""
-        if not self.is_forwarded:
+        if not self.is_node:
             return self
-        other = Caller(self._gate, self._context, self._proofs)
+        other = Caller(self._gate, self._credentials, self._proofs)
         other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED))
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
         return other
@@ -97,9 +107,10 @@ class Caller:
     def cleared(self, namespace: str) -> Caller:
         """The same caller with a right to all keys, for a service that has made its own checks.
 
-        It is this node unless its name is recorded, so that the operations of many callers can share a frame.
+        It is this node unless its name is recorded, so that the operations of many callers can share a batch.
         """
-        other, settings = Caller(self._gate, self._context, self._proofs), self._gate.settings_of(namespace)
+        other = Caller(self._gate, self._credentials, self._proofs)
+        settings = self._gate.settings_of(namespace)
         other.claim = self.claim if settings.keep_authors or settings.audit_writes else Claim(NODE)
         other._is_cleared = True
         return other
@@ -114,6 +125,11 @@ class Caller:
         return (
             ANONYMOUS if name == ANONYMOUS else f"{name}:{self.claim.token_id}{_CLEARED * self._is_cleared}"
         )
+
+    def batch_key(self, namespace: str) -> tuple[str, str]:
+        """Callers with the same key have the same rights and audit records. It begins with `vouched`."""
+        is_audited = self._gate.is_active and self._gate.settings_of(namespace).audit_writes
+        return self.vouched(), self._credentials.peer if is_audited else ""
 
     # ---- checks ----
 
@@ -170,7 +186,7 @@ class Caller:
     # ---- records ----
 
     def _who(self) -> dict[str, Any]:
-        return {"user": self.name, "token": self.claim.token_id or None, "peer": self._context.peer()}
+        return {"user": self.name, "token": self.claim.token_id or None, "peer": self._credentials.peer}
 
     def recorder(self, event: str) -> Callable[[dict[str, Any]], None]:
         """Call before an act; the result records it. Raises HoldfastError if the audit log has no room."""

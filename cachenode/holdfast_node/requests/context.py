@@ -1,11 +1,10 @@
-"""What all gRPC services of a node share: its identity, its shards, its counters and clocks."""
+"""What all requests of a node share: its identity, its shards, its counters and clocks."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from holdfast.errors import Reason, error
 from holdfast.token import FIRST_INCARNATION
@@ -15,7 +14,8 @@ from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import AccessTable
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.requests.caller import Caller, NodeProofs
+from holdfast_node.requests.caller import Caller, Credentials, NodeProofs
+from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
 
 FORMING_S = 2.0
@@ -24,7 +24,7 @@ FORMING_S = 2.0
 
 @dataclass(slots=True)
 class NodeContext:
-    """The node that the services belong to.
+    """The node that a request has reached.
 
     Attributes:
         cluster_id, node: identify the node in responses.
@@ -39,7 +39,7 @@ class NodeContext:
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
         gate, node_proofs: decide who may do what.
         direct_address: where clients reach the direct port; empty: it is closed.
-        direct_port_at: that port of the node with a gRPC address; 0: not known.
+        unsent: the memory of responses.
     """
 
     cluster_id: str
@@ -56,12 +56,12 @@ class NodeContext:
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
     node_proofs: NodeProofs = field(default_factory=NodeProofs)
     direct_address: str = ""
-    direct_port_at: Callable[[str], int] = lambda _: 0
+    unsent: Unsent = field(default_factory=Unsent)
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def caller(self, context: Any) -> Caller:
-        """The caller of a gRPC call."""
-        return Caller(self.gate, context, self.node_proofs)
+    def caller(self, credentials: Credentials) -> Caller:
+        """The caller that has shown these credentials."""
+        return Caller(self.gate, credentials, self.node_proofs)
 
     def key_offset(self, namespace: str) -> int:
         """How many bytes of a place come before its key."""

@@ -1,464 +1,401 @@
-"""Carries out a unary call, on this node or another one, and retries it until its deadline.
+"""Carries out the operations of unary calls, here or on another node, and retries them until their deadline.
 
-Any node accepts any call. An attempt goes to the local replica or to another node (peer_calls.py).
-Redirects (NOT_LEADER, WRONG_SHARD) are followed, unresponsive nodes are skipped, and once all replicas have
-failed the search starts again.
+Any node accepts any call. The operations of one turn of the event loop are collected into batches. A batch
+goes to the executor, or over a link to the executor of another node. What follows a failed attempt is decided
+by the retry table that the SDK uses too.
 
 Every write has an identity (session, sequence): the caller's request id, or one from this node's own
 session. A shard applies each identity once, so a write can be retried after an unknown outcome.
 
-Invariants: a write fails as REFUSED only if every attempt was refused. Its bytes do not change after an
-attempt with an unknown outcome. A call that was forwarded by another node is not forwarded again.
+Invariants:
+- A request ends once, by its own deadline. The others in its batch neither shorten nor extend it.
+- A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
+  unknown outcome.
+- Only operations of the same caller share a batch.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
+import math
 import os
-from typing import Any, NamedTuple
+import random
+from collections.abc import Callable
+from typing import Final
 
+from holdfast._shared import retry
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.shardmap import Shard as MapEntry
-from holdfast.token import Token
 from holdfast.types import Level, Outcome
-from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
-from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.op import SCAN, Op
-from holdfast_node.cache.sessions import value_bytes
-from holdfast_node.node.forwarder import was_forwarded
-from holdfast_node.requests.answers import client_result
-from holdfast_node.requests.caller import Caller
+from holdfast_node.cache.encoding.operations import decode_operations, restamped
+from holdfast_node.cache.op import INT64_MAX, Op
+from holdfast_node.requests import admission, messages
+from holdfast_node.requests.answers import Answers
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.peer_links import PeerCalls
-from holdfast_node.rpc import convert
-from holdfast_node.rpc.cache.unary import Asked
-from holdfast_node.rpc.unary.answer_room import hold_answer, read_one, set_aside
+from holdfast_node.requests.executor import Executor
+from holdfast_node.requests.peer_links import PeerLinks
+from holdfast_node.requests.request import Answered, Asked, Request, RequestBatch
+from holdfast_node.shard.answer_size import answers_values
+from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.shard import Shard
-from holdfast_node.shard.writes import Outcomes
 
-# Temporary: an election, a reshape, a node that shuts down. Another replica, or a later attempt, may succeed.
-_TEMPORARY = frozenset((Reason.NOT_LEADER, Reason.WRONG_SHARD, Reason.LEADERSHIP_LOST, Reason.STOPPED))
-# Another replica may succeed. If none does, the call fails without waiting for its deadline.
-_LASTING = frozenset((Reason.NO_QUORUM, Reason.LAGGING, Reason.DISK_FULL))
-# Between rounds of attempts; doubles up to the maximum.
-PAUSE_S = 0.01
-PAUSE_S_MAX = 0.1
-# A call fails with NO_QUORUM when no replica has responded for this long.
-UNRESPONSIVE_S = 2.0
-# How long a forwarded call waits for a reshape to finish.
-RESHAPE_PATIENCE_S = 1.0
-# The response is sent this long before the caller's deadline, so that the caller learns the outcome.
-MARGIN_S = 0.05
-MARGIN_SHARE = 0.1
-RESTAMPS_MAX = 2
-# Used in place of an address: the local replica.
-LOCAL = ""
-# Used in place of an address: some replica, not known which.
-ANY_REPLICA = "?"
+POLICY: Final = retry.Policy(waits_out_busy=False, lagging_patience_ms=0, silence_patience_ms=2000)
+_SESSION_POLICY: Final = retry.Policy(waits_out_busy=False, silence_patience_ms=2000)
+"""Every replica catches up with a token. A bound may stay out of reach."""
+BATCH_OPERATIONS_MAX: Final = 256
+BATCH_BYTES: Final = limits.MIB
+RESTAMPS_MAX: Final = 2
+TIMER_S: Final = 0.005
+"""Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
+LOCAL: Final = ""
+"""In place of an address: this node."""
+_READS: Final = frozenset(("get", "scan"))
 
 
-class Answered(NamedTuple):
-    """A successful call: who answered, and the result."""
+class Gateway:
+    """See the module docstring. Create it in the node's event loop."""
 
-    header: pb.Header
-    result: pb.Result
+    def __init__(self, context: NodeContext, channels: Channels) -> None:
+        self._context = context
+        self._loop = asyncio.get_running_loop()
+        self._executor = Executor(context)
+        self._session = os.urandom(limits.SESSION_ID_BYTES)
+        self._links = PeerLinks(channels, self._session, self, context.now, context.wall_ms())
+        self._answers = Answers(context, self._take_answers_soon, counts_errors=False)
+        self._deadlines: Deadlines[Request] = Deadlines(context.now, self._call_at)
+        self._sequence = 0
+        self._tags = itertools.count(1)
+        self._under_way: dict[int, None] = {}  # sequences of the writes in this node's session, ascending
+        self._open: dict[tuple[object, ...], RequestBatch] = {}  # those that still take requests
+        self._collected: list[RequestBatch] = []
+        self._has_answers = False
 
+    async def close(self) -> None:
+        """Ends the links to other nodes."""
+        await self._links.close()
 
-class _Place(NamedTuple):
-    """The shard of an operation. shard: the local replica, if there is one."""
+    async def ask(self, asked: Asked, call: Call) -> Answered:
+        """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
+        future: asyncio.Future[Answered | HoldfastError] = self._loop.create_future()
+        request = self.submit(asked, call, lambda found: None if future.done() else future.set_result(found))
+        try:
+            outcome = await future
+            if isinstance(outcome, HoldfastError):
+                raise outcome
+            return outcome
+        finally:
+            self.cancel(request)
+            future = outcome = request = None  # type: ignore[assignment]  # the error refers to this frame
 
-    shard: Shard | None
-    entry: MapEntry
-    op: Op
+    def submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
+        """Starts an operation. `done` is called once, in a later turn. Raises HoldfastError instead."""
+        context, operation = self._context, asked.operation
+        if context.gate.is_active:
+            call.caller.enter(asked.namespace)
+        if not asked.session:
+            self._sequence = operation.sequence = self._sequence + 1
+            if operation.WhichOneof("kind") not in _READS:
+                operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
+        request = Request(asked, call, done, self._expire)
+        self._decode(request)
+        request.size_bytes = size = len(request.data) + len(asked.token)
+        if refusal := admission.refusal(context, size, 1, int(1000 * (call.deadline - call.began))):
+            raise refusal
+        self._attempt(request)
+        context.traffic.in_flight_bytes += size
+        context.traffic.in_flight_operations += 1
+        if not (asked.session or request.op.level):
+            self._under_way[request.op.sequence] = None
+        request.deadline = (math.floor(call.deadline / TIMER_S) + 1.2) * TIMER_S
+        self._deadlines.add(request)
+        return request
 
+    def cancel(self, request: Request) -> None:
+        """Ends a request without an answer. A write may still be applied. Idempotent."""
+        if not request.is_over:
+            request.is_over = True
+            request.batch = None
+            self._deadlines.discard(request)
+            traffic = self._context.traffic
+            traffic.in_flight_bytes -= request.size_bytes
+            traffic.in_flight_operations -= 1
+            if not request.asked.session:
+                self._under_way.pop(request.op.sequence, None)
 
-class _Round:
-    """One attempt at each replica, and what they answered.
+    def _decode(self, request: Request) -> None:
+        """Raises HoldfastError."""
+        namespace, operation = request.asked[:2]
+        request.units = units = self._context.routing.hashed_by(namespace)
+        messages.say_places(operation, units)
+        request.data = operation.SerializeToString()
+        (op,) = decode_operations((operation,), (request.data,), units)
+        if isinstance(op, DecodeError):
+            raise messages.refusal_of(op)
+        request.op = op
 
-    Attributes:
-        tried: addresses of replicas that refused or did not answer.
-        leader: the leader named by the last refusal; empty: not known.
-        candidates: replicas that may succeed soon: leaders named by refusals, or ANY_REPLICA.
-        lasting: refusals with a lasting reason, by address.
-    """
+    # ---- attempts ----
 
-    __slots__ = ("candidates", "lasting", "leader", "tried")
+    def _attempt(self, request: Request) -> None:
+        """Adds the request to the batch for the node that should answer it. Raises the final error."""
+        context, (namespace, operation, session, token) = self._context, request.asked
+        caller = request.call.caller
+        self._executor.check(caller, namespace, request.op)
+        shard = self._locate(request)
+        address = self._choose(request, shard)
+        if self._may_stamp(request):
+            left_ms = max(0, int(1000 * (request.call.deadline - context.now())))
+            not_after_ms = self._stamp_ms(request, shard, address) + left_ms
+            request.data, request.op = restamped(operation, request.op, not_after_ms)
+        op = request.op
+        # Writes that return values are apart, because a lack of memory for one refuses the later ones.
+        kind = "read" if op.level else answers_values(op)
+        key = address, namespace, session, token, kind, (who := caller.batch_key(namespace))
+        batch = self._open.get(key)
+        if (
+            batch is None
+            or op.sequence in batch.requests
+            or len(batch.requests) >= BATCH_OPERATIONS_MAX
+            or batch.size_bytes >= BATCH_BYTES
+        ):
+            batch = self._open[key] = RequestBatch(
+                address,
+                who[0],
+                caller,
+                namespace,
+                session or self._session,
+                self._answers.add,
+                token=token,
+                tag=next(self._tags),
+            )
+            if not self._collected:
+                self._loop.call_soon(self._flush)
+            self._collected.append(batch)
+        batch.requests[op.sequence] = request
+        batch.size_bytes += len(request.data)
+        request.batch = batch
 
-    def __init__(self) -> None:
-        self.tried: set[str] = set()
-        self.leader = ""
-        self.candidates: set[str] = set()
-        self.lasting: dict[str, HoldfastError] = {}
+    def _locate(self, request: Request) -> Shard | None:
+        """Sets the request's map entry, and returns the local replica. Raises the final error."""
+        found = self._executor.locate(request.asked.namespace, request.op)
+        if not isinstance(found, HoldfastError):
+            shard, request.entry = found, found.entry
+        elif found.reason is Reason.WRONG_SHARD and found.shards:
+            shard, request.entry = None, found.shards[0]
+        else:
+            raise found
+        if request.moved_to is not None and request.moved_to.group > request.entry.group:
+            request.entry = request.moved_to
+            return self._context.routing.group(request.entry.group)
+        return shard
 
-    def final_refusal(self) -> HoldfastError | None:
-        """The lasting refusal to fail with; None if there is none, or if another replica may succeed soon."""
-        if self.lasting and self.candidates <= self.lasting.keys():
-            return next(reversed(self.lasting.values()))
+    def _choose(self, request: Request, shard: Shard | None) -> str:
+        """The address for the next attempt."""
+        if request.attempts is None and shard is not None:
+            return LOCAL if request.op.level else self._leader_of(shard)
+        untried = self._untried(request, shard)
+        if not untried:
+            request.tried = ()
+            untried = self._untried(request, shard)
+        return next(iter(untried), LOCAL)
+
+    def _leader_of(self, shard: Shard) -> str:
+        """The address that the local replica would name in its refusal, if that node seems alive."""
+        context, leader = self._context, shard.leader
+        if not leader or leader == context.node or shard.moved or not context.is_connected(leader):
+            return LOCAL
+        address = context.address_of(leader)
+        return LOCAL if self._links.is_unresponsive(address) else address
+
+    def _untried(self, request: Request, shard: Shard | None) -> list[str]:
+        """The replicas that were not asked in this round, the best first.
+
+        Those that did not answer a moment ago are left out, unless there are no others.
+        """
+        context, entry = self._context, request.entry
+        leader = shard.leader if shard is not None else entry.leader
+        nodes = [replica.node for replica in entry.replicas if replica.node != context.node]
+        nodes.sort(key=lambda node: (not context.is_connected(node), node != leader))
+        others = filter(None, (context.address_of(node) or entry.address_of(node) for node in nodes))
+        known = [*filter(None, (request.hint,)), *(() if shard is None else (LOCAL,)), *others]
+        alive = [address for address in known if not self._links.is_unresponsive(address)]
+        return [address for address in dict.fromkeys(alive or known) if address not in request.tried]
+
+    def _may_stamp(self, request: Request) -> bool:
+        """Whether not_after may change: only in this node's session, and while no outcome is unknown."""
+        is_own_write = not (request.op.level or request.asked.session)
+        return is_own_write and not (request.attempts and request.attempts.in_doubt)
+
+    def _stamp_ms(self, request: Request, shard: Shard | None, address: str) -> int:
+        """The time of the request's group. After a wrong one, it is that of the node which is asked."""
+        if shard is not None and (address == LOCAL or not request.restamps):
+            return self._context.stamp_ms(shard)
+        return int(self._links.clocks.stamp_at(request.entry.group, 1000 * self._context.now()))
+
+    def _flush(self) -> None:
+        """Starts the batches of this turn."""
+        batches, self._collected, self._open = self._collected, [], {}
+        for batch in batches:
+            if batch.session == self._session:
+                batch.answered_below = next(iter(self._under_way), 0)
+            if batch.address != LOCAL:
+                self._context.traffic.forwarded += len(batch.requests)
+                self._links.send(batch)
+            elif requests := batch.start():
+                self._run(batch, requests)
+
+    def _run(self, batch: RequestBatch, requests: list[Request]) -> None:
+        ops = [request.op for request in requests]
+        units = self._context.routing.hashed_by(batch.namespace)
+        if any(request.units != units for request in requests):
+            batch.refuse(ops, error(Reason.WRONG_SHARD, "the namespace was created again"))
+        else:
+            self._executor.run(batch, [request.data for request in requests], ops)
+
+    # ---- answers ----
+
+    def _take_answers_soon(self) -> None:
+        """Not at once: the shard is in the middle of its turn."""
+        if not self._has_answers:
+            self._has_answers = True
+            self._loop.call_soon(self._take_answers)
+
+    def _take_answers(self) -> None:
+        self._has_answers = False
+        response, answered, size_bytes = self._answers.take()
+        if not answered:
+            return
+        self._take_answers_soon()
+        self._answers.hold(size_bytes)
+        for answers, (batch, _) in zip(response.answers, answered, strict=True):
+            self.on_answers(batch, answers, is_large=size_bytes > limits.RESPONSE_FREE_BYTES)
+        self._answers.release()
+
+    def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
+        """Ends or retries the requests with these results. is_large: the response that has them."""
+        pop = batch.requests.pop
+        for result in answers.results:
+            request = pop(result.sequence, None)
+            if request is None or request.is_over:
+                continue
+            if result.HasField("error"):
+                self._failed(request, batch, wire.failure(result.error, result.revision))
+            elif is_large and (refusal := self._hold(request, batch, result.ByteSize())):
+                self._failed(request, batch, refusal)
+            else:
+                self.cancel(request)
+                request.done(Answered(answers, result))
+
+    def _hold(self, request: Request, batch: RequestBatch, size_bytes: int) -> HoldfastError | None:
+        """Counts a large result until its call ends. One from another node has not waited for memory here."""
+        unsent = self._context.unsent
+        if size_bytes <= limits.RESPONSE_FREE_BYTES:
+            return None
+        if batch.address != LOCAL and request.op.level and not unsent.has_room:
+            return unsent.refusal()
+        holder = object()
+        unsent.hold(holder, size_bytes, self._context.now())
+        request.call.on_end(lambda: unsent.release(holder))
         return None
 
+    def on_lost(self, batch: RequestBatch, why: str) -> None:
+        """Retries the requests of a frame that gets no answer."""
+        requests, batch.requests = batch.requests, {}
+        for request in requests.values():
+            if not request.is_over:
+                lost = retry.connection_lost(
+                    f"{batch.address}: {why}", batch.is_started, not request.op.level
+                )
+                self._failed(request, batch, lost)
 
-class _Call:
-    """The state of one call."""
+    # ---- failures ----
 
-    __slots__ = (
-        "asked",
-        "began",
-        "caller",
-        "context",
-        "deadline",
-        "forwarded",
-        "in_doubt",
-        "is_write",
-        "last_refusal",
-        "moved_to",
-        "restamps",
-        "round",
-        "rounds",
-        "session",
-        "token",
-        "unresponsive_since",
-    )
+    def _attempts_of(self, request: Request) -> retry.Attempts:
+        if request.attempts is None:
+            policy = _SESSION_POLICY if request.op.level == Level.SESSION else POLICY
+            call = request.call
+            request.attempts = retry.Attempts(policy, call.began, call.deadline, not request.op.level)
+        return request.attempts
 
-    def __init__(
-        self, asked: Asked, session: bytes, now: float, timeout_s: float, context: Any, caller: Caller
-    ) -> None:
-        self.caller = caller
-        self.asked = asked
-        self.context = context
-        self.session = session
-        self.token: Token | None = None  # of a SESSION read
-        self.is_write = asked.operation.WhichOneof("kind") not in {"get", "scan"}
-        self.forwarded: bool | None = None
-        self.began = now
-        self.deadline = now + timeout_s - min(MARGIN_S, MARGIN_SHARE * timeout_s)
-        self.in_doubt = False  # an attempt had an unknown outcome
-        self.last_refusal: HoldfastError | None = None
-        self.restamps = 0
-        self.moved_to: MapEntry | None = None  # the newer shard that a refusal named
-        self.unresponsive_since: float | None = None
-        self.round = _Round()
-        self.rounds = 0
-
-    @property
-    def may_forward(self) -> bool:
-        """Whether the call may go to another node. Most calls never need to know, and metadata cost time."""
-        if self.forwarded is None:
-            self.forwarded = was_forwarded(self.context.invocation_metadata())
-        return not self.forwarded
-
-
-class Unary:
-    """See the module docstring."""
-
-    def __init__(self, served: NodeContext, peers: PeerCalls) -> None:
-        self._served = served
-        self._peers = peers
-        self._session = os.urandom(limits.SESSION_ID_BYTES)
-        self._sequence = 0
-        self._under_way: dict[int, None] = {}  # sequences of this node's own session, ascending
-
-    async def ask(
-        self, asked: Asked, timeout_s: float, context: Any, caller: Caller | None = None
-    ) -> Answered:
-        """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
-        caller = caller or self._served.caller(context)
-        if self._served.gate.is_active:
-            caller.enter(asked.namespace)
-        call = _Call(asked, asked.session or self._session, self._served.now(), timeout_s, context, caller)
-        if asked.token is not None:
-            call.token = convert.token_of(asked.token, self._served.cluster_id, self._served.incarnation)
-        if not call.is_write or asked.session:
-            return await self._until_done(call)
-        self._sequence = sequence = asked.operation.sequence = self._sequence + 1
-        self._under_way[sequence] = None
-        try:
-            return await self._until_done(call)
-        finally:
-            del self._under_way[sequence]
-
-    async def _until_done(self, call: _Call) -> Answered:
-        while True:
-            place = self._locate(call)
-            address = self._choose(call, place)
-            try:
-                if address != LOCAL:
-                    return await self._remotely(call, address, place.entry)
-                return await self._locally(call, place)
-            except HoldfastError as problem:
-                failure = problem.with_traceback(None)  # or this frame would wait for the garbage collector
-            await self._retry(call, place, address, failure)
-
-    # ---- choosing a replica ----------------------------------------------------------------
-
-    def _locate(self, call: _Call) -> _Place:
-        """Finds the shard by the current map or a newer redirect. Raises the final error."""
-        namespace, operation = call.asked.namespace, call.asked.operation
-        routing = self._served.routing
-        units = routing.hashed_by(namespace)
-        convert.say_places(operation, units)
-        if call.is_write and not operation.not_after_ms:
-            operation.not_after_ms = 1  # a placeholder for the decoder; `_stamp` sets it
-        try:
-            op = _decoded(operation.SerializeToString(), units)
-            if self._served.gate.is_active:
-                call.caller.check(namespace, op, self._served.key_offset(namespace))
-            found = routing.locate_operation(namespace, op, whole=op.kind != SCAN)
-            if isinstance(found, HoldfastError) and not (found.reason is Reason.WRONG_SHARD and found.shards):
-                raise found
-        except HoldfastError as problem:
-            raise self._final(call, problem) from None
-        place = (
-            _Place(None, found.shards[0], op)
-            if isinstance(found, HoldfastError)
-            else _Place(found, found.entry, op)
+    def _failed(self, request: Request, batch: RequestBatch, failure: HoldfastError) -> None:
+        """Learns from a failed attempt, then retries the request or ends it."""
+        request.batch, attempts = None, self._attempts_of(request)
+        if retry.has_wrong_time(failure) and self._may_stamp(request) and request.restamps < RESTAMPS_MAX:
+            request.restamps += 1  # not_after came from another clock; the group's is known now
+            self._retry(request)
+            return
+        shard = self._context.routing.group(request.entry.group)
+        request.tried += (batch.address,)
+        has_hint = self._follow(request, failure)
+        decision = attempts.failed(
+            failure,
+            now=self._context.now(),
+            jitter=random.random(),
+            has_hint=has_hint,
+            has_untried=has_hint or bool(self._untried(request, shard)),
+            is_merging=bool(failure.shards) or (shard is not None and shard.moved is not None),
         )
-        moved_to = call.moved_to
-        if moved_to is not None and moved_to.group > place.entry.group:
-            return _Place(routing.group(moved_to.group), moved_to, op)
-        return place
-
-    def _choose(self, call: _Call, place: _Place) -> str:
-        """The address for the next attempt."""
-        if call.is_write and call.last_refusal is None and (leader := self._other_leader(place.shard)):
-            return leader if call.may_forward else LOCAL
-        if (place.shard is not None and LOCAL not in call.round.tried) or not call.may_forward:
-            return LOCAL
-        return next(iter(self._others(call, place)), LOCAL)
-
-    def _other_leader(self, shard: Shard | None) -> str:
-        """The address that the local replica would name in its refusal, if that node seems alive."""
-        served = self._served
-        if shard is None or shard.moved or served.closing or shard.leader in (None, served.node):
-            return ""
-        address = served.address_of(node := shard.leader or 0)
-        return address if served.is_connected(node) and not self._peers.is_unresponsive(address) else ""
-
-    def _others(self, call: _Call, place: _Place) -> list[str]:
-        """Addresses of remote replicas not yet tried in this round, the likely leader first.
-
-        Replicas that were unresponsive a moment ago are included only if no other replica has responded.
-        """
-        served, shard, entry, current = self._served, place.shard, place.entry, call.round
-        leader = (shard.leader if shard is not None else entry.leader) or 0
-        nodes = [replica.node for replica in entry.replicas if replica.node != served.node]
-        nodes.sort(key=lambda node: (not served.is_connected(node), node != leader))
-        known = [served.address_of(node) or entry.address_of(node) or "" for node in nodes]
-        excluded = current.tried | {""}
-        left = [address for address in dict.fromkeys((current.leader, *known)) if address not in excluded]
-        responsive = [address for address in left if not self._peers.is_unresponsive(address)]
-        return responsive if responsive or current.candidates or current.lasting else left
-
-    # ---- attempts ----------------------------------------------------------------
-
-    async def _locally(self, call: _Call, place: _Place) -> Answered:
-        if place.shard is None:
-            nodes = ", ".join(str(replica.node) for replica in place.entry.replicas)
-            message = f"this node does not serve the key; nodes {nodes} do"
-            raise error(Reason.WRONG_SHARD, message, shards=(place.entry,))
-        if self._served.closing:
-            raise error(Reason.STOPPED, "the node is shutting down")
-        if call.is_write:
-            return await self._write(call, place.shard)
-        return await self._read(call, place.shard, place.op)
-
-    async def _remotely(self, call: _Call, address: str, entry: MapEntry) -> Answered:
-        served = self._served
-        served.traffic.forwarded += 1
-        now = served.now()
-        if call.is_write:
-            stamp_ms = self._peers.clocks.stamp_at(entry.group, 1000 * now)
-            self._stamp(call, served.wall_ms() if stamp_ms is None else int(stamp_ms))
-        request = pb.StreamRequest(
-            namespace=call.asked.namespace,
-            operations=[call.asked.operation],
-            token=call.asked.token,
-            answered_below=self._answered_below(call),
-            timeout_ms=max(1, int(1000 * (call.deadline - now))),
-            forwarded_for=call.caller.vouched(),  # the next node may already have rights on
-        )
-        answers, result = await self._peers.ask(
-            address, call.session, request, deadline=call.deadline, is_write=call.is_write
-        )
-        if not call.is_write:
-            hold_answer(result.ByteSize(), served.now(), call.context)
-        header = pb.Header(
-            node=answers.node,
-            level=answers.level,
-            applied_index=answers.applied_index,
-            age_ms=answers.age_ms if answers.HasField("age_ms") else None,
-            token=types.Token(
-                cluster_id=served.cluster_id, entries=[answers.token], incarnation=served.incarnation
-            ),
-            stamp_ms=answers.stamp_ms,
-        )
-        return Answered(header, result)
-
-    def _may_stamp(self, call: _Call) -> bool:
-        """Whether not_after may change: only in this node's session, and while no outcome is unknown."""
-        return call.is_write and not call.asked.session and not call.in_doubt
-
-    def _stamp(self, call: _Call, now_ms: int) -> None:
-        """Sets not_after to the call's deadline, by the clock of the shard's group."""
-        if self._may_stamp(call):
-            left_s = max(0.0, call.deadline - self._served.now())
-            call.asked.operation.not_after_ms = now_ms + int(1000 * left_s)
-
-    def _answered_below(self, call: _Call) -> int:
-        """See StreamRequest.answered_below. Callers with request ids do not send one."""
-        if call.asked.session or not call.is_write:
-            return 0
-        return next(iter(self._under_way))
-
-    async def _write(self, call: _Call, shard: Shard) -> Answered:
-        self._stamp(call, self._served.stamp_ms(shard))
-        data = call.asked.operation.SerializeToString()
-        future: asyncio.Future[tuple[Outcomes | HoldfastError, int]]
-        future = asyncio.get_running_loop().create_future()
-
-        def done(outcome: Outcomes | HoldfastError, applied_index: int) -> None:
-            if not future.done():
-                future.set_result((outcome, applied_index))
-
-        op = _decoded(data, shard.entry.units)
-        set_aside(shard, op, call.context)
-        namespace = call.asked.namespace
-        recording = call.caller.writing(namespace, [op], self._served.key_offset(namespace), done)
-        shard.write(call.session, self._answered_below(call), [data], [op], call.deadline, *recording)
-        outcome, applied_index = await future
-        self._served.traffic.writes += 1
-        if isinstance(outcome, HoldfastError):
-            raise outcome
-        result = outcome[0]
-        if not isinstance(result, HoldfastError):
-            result = client_result(op, result, value_bytes(result))
-        header = self._header(shard, 0, applied_index, None)
-        return Answered(header, convert.one_result(result, shard.entry.units))
-
-    async def _read(self, call: _Call, shard: Shard, op: Op) -> Answered:
-        answer = await read_one(shard, op, call.token, call.deadline, self._served.now(), call.context)
-        self._served.traffic.reads += 1
-        header = self._header(shard, answer.level, answer.applied_index, answer.age_ms)
-        return Answered(header, convert.one_result(answer.results[0], shard.entry.units))
-
-    def _header(self, shard: Shard, level: int, applied_index: int, age_ms: int | None) -> pb.Header:
-        served = self._served
-        return pb.Header(
-            node=served.node,
-            level=level or None,  # type: ignore[arg-type]
-            applied_index=applied_index,
-            age_ms=age_ms,
-            token=convert.token_message(
-                served.cluster_id, shard.token_entry(applied_index), served.incarnation
-            ),
-            stamp_ms=served.stamp_ms(shard),
-        )
-
-    # ---- retries ----------------------------------------------------------------
-
-    async def _retry(self, call: _Call, place: _Place, address: str, failure: HoldfastError) -> None:
-        """Returns when it is time for another attempt. Raises the final error if there is none."""
-        now = self._served.now()
-        if call.is_write and failure.outcome is Outcome.UNKNOWN:
-            call.in_doubt = True
-        if now >= call.deadline:
-            raise self._final(call, _with_cause(failure, call.last_refusal))
-        if not call.may_forward:
-            if now - call.began > RESHAPE_PATIENCE_S or not _is_reshape(failure, place.shard):
-                raise self._final(call, failure)
-            await asyncio.sleep(PAUSE_S)
-        elif failure.reason is Reason.TOO_LATE and self._may_stamp(call) and call.restamps < RESTAMPS_MAX:
-            call.restamps += 1  # not_after came from another clock; the group's is known now
-        elif failure.reason in _TEMPORARY or failure.reason in _LASTING or _is_merge(failure, place.shard):
-            self._learn(call, place, address, failure)
-            local_is_left = place.shard is not None and LOCAL not in call.round.tried
-            if not local_is_left and not self._others(call, place):
-                await self._next_round(call, failure)
+        if isinstance(decision, retry.GiveUp):
+            self._give_up(request)
+        elif decision.after_ms:
+            self._loop.call_later(decision.after_ms / 1000, self._retry, request)
         else:
-            raise self._final(call, _with_cause(failure, call.last_refusal))
-        call.last_refusal = failure
+            self._retry(request)
 
-    def _learn(self, call: _Call, place: _Place, address: str, failure: HoldfastError) -> None:
-        """Records a failed attempt and the redirect it contains."""
-        current = call.round
-        current.tried.add(address)
-        if failure.reason in _LASTING:
-            current.lasting[address] = failure
-            if failure.reason is Reason.LAGGING and place.op.level == Level.SESSION:
-                current.candidates.add(ANY_REPLICA)  # every replica catches up with a token
-        elif failure.reason is Reason.NOT_LEADER and failure.leader:
-            is_local = failure.leader == self._served.address_of(self._served.node)
-            current.leader = "" if is_local else failure.leader
-            current.candidates.add(LOCAL if is_local else failure.leader)
-        elif failure.reason is not Reason.STOPPED:
-            current.candidates.add(ANY_REPLICA)
+    def _follow(self, request: Request, failure: HoldfastError) -> bool:
+        """Takes over the leader or the newer shard that a refusal names. Returns whether there is one."""
+        request.hint = ""
         if failure.reason is Reason.WRONG_SHARD:
-            start = _first_place(place.op)
-            newer = (e for e in failure.shards if e.group > place.entry.group and start in e.range)
-            moved_to = next(newer, None)
-            if moved_to is not None:
-                call.moved_to = moved_to
-                call.round = _Round()
+            place = _first_place(request.op)
+            for entry in failure.shards:
+                if entry.group > request.entry.group and place in entry.range:
+                    request.moved_to, request.tried = entry, ()
+                    return True
+        elif failure.leader == self._context.address_of(self._context.node):
+            return bool(failure.leader) and LOCAL not in request.tried
+        elif failure.leader not in request.tried and not self._links.is_unresponsive(failure.leader):
+            request.hint = failure.leader
+        return bool(request.hint)
 
-    async def _next_round(self, call: _Call, failure: HoldfastError) -> None:
-        """Pauses after every replica has failed. Raises the final error when retrying is useless."""
-        now, current = self._served.now(), call.round
-        refusal = current.final_refusal()
-        if refusal is not None:
-            raise self._final(call, refusal)
-        if current.candidates:
-            call.unresponsive_since = None
-        elif call.unresponsive_since is None:
-            call.unresponsive_since = now
-        elif now - call.unresponsive_since > UNRESPONSIVE_S:
-            message = f"no replica of the shard responds; last error: {failure.message}"
-            raise self._final(call, error(Reason.NO_QUORUM, message))
-        pause_s = min(PAUSE_S * 2**call.rounds, PAUSE_S_MAX)
-        if now + pause_s >= call.deadline:
-            message = f"no replica succeeded within {call.deadline - call.began:.3g} s; last error: {failure}"
-            raise self._final(call, error(Reason.DEADLINE, message))
-        call.rounds = min(call.rounds + 1, 10)
-        call.round = _Round()
-        await asyncio.sleep(pause_s)
+    def _retry(self, request: Request) -> None:
+        if request.is_over:
+            return
+        try:
+            if self._context.closing:
+                raise error(Reason.STOPPED, "the node is shutting down")
+            if request.units != self._context.routing.hashed_by(request.asked.namespace):
+                self._decode(request)
+            self._attempt(request)
+        except HoldfastError as problem:
+            self._attempts_of(request).note(problem.with_traceback(None))
+            self._give_up(request)
 
-    def _final(self, call: _Call, failure: HoldfastError) -> HoldfastError:
-        """The error for the caller, with an outcome that covers all attempts."""
-        if not call.is_write:
-            return failure.under(Outcome.REFUSED)
-        if failure.outcome is None:  # PREVIOUS_NOT_KEPT: it took effect
-            return failure
-        if call.asked.session and failure.reason is Reason.TOO_LATE:
+    def _expire(self, request: Request) -> None:
+        batch, call = request.batch, request.call
+        is_started = batch is not None and batch.is_started
+        where = f" from the node at {batch.address}" if batch is not None and batch.address else ""
+        message = f"no answer{where} within {call.deadline - call.began:.3g} s"
+        outcome = Outcome.UNKNOWN if is_started else Outcome.REFUSED
+        self._attempts_of(request).note(error(Reason.DEADLINE, message, outcome=outcome))
+        self._give_up(request)
+
+    def _give_up(self, request: Request) -> None:
+        failure = self._attempts_of(request).error()
+        if request.asked.session and failure.reason is Reason.TOO_LATE:
             message = f"{failure.message}; an earlier attempt under this request id may have taken effect"
-            return error(failure.reason, message, outcome=Outcome.UNKNOWN)
-        return failure.under(Outcome.UNKNOWN) if call.in_doubt else failure
+            failure = error(failure.reason, message, outcome=Outcome.UNKNOWN)
+        self.cancel(request)
+        request.attempts = None
+        request.done(failure)
 
-
-def _with_cause(failure: HoldfastError, before: HoldfastError | None) -> HoldfastError:
-    """The last attempt's failure. A plain DEADLINE also names the reason of the previous refusal."""
-    if before is None or failure.reason is not Reason.DEADLINE:
-        return failure
-    message = f"{failure.message}; the attempt before it: {before}"
-    return error(Reason.DEADLINE, message, outcome=failure.outcome)
-
-
-def _is_merge(problem: HoldfastError, shard: Shard | None) -> bool:
-    """Whether BUSY means that the shard is being merged, not that it is overloaded."""
-    return problem.reason is Reason.BUSY and (
-        bool(problem.shards) or (shard is not None and shard.moved is not None)
-    )
-
-
-def _is_reshape(problem: HoldfastError, shard: Shard | None) -> bool:
-    """Whether the local replica refused because of a reshape, which takes some tens of ms."""
-    if shard is None or problem.outcome is not Outcome.REFUSED:
-        return False
-    if problem.reason is Reason.NOT_LEADER:
-        return not problem.leader
-    return problem.reason is Reason.WRONG_SHARD or _is_merge(problem, shard)
+    def _call_at(self, when: float, act: Callable[[], None]) -> None:
+        self._loop.call_later(when - self._context.now(), act)
 
 
 def _first_place(op: Op) -> bytes:
@@ -466,10 +403,3 @@ def _first_place(op: Op) -> bytes:
     if op.range is not None:
         return op.range.start
     return op.key or next(iter(op.keys()))
-
-
-def _decoded(data: bytes, units: Units | None) -> Op:
-    try:
-        return decode_operation(data, units)
-    except DecodeError as problem:
-        raise convert.refusal_of(problem) from None

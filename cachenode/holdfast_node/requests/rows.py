@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import MutableSequence, Sequence
 
-from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node.cache.op import PUT_MANY, Op
-from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.v1 import frame_pb2 as private
+from holdfast_node.requests.executor import Batch
 
 
 def take_apart(
-    served: NodeContext, caller: Caller, frame: private.RawStreamRequest, ops: Sequence[object]
+    context: NodeContext, batch: Batch, data: MutableSequence[bytes], ops: Sequence[object]
 ) -> bool:
-    """Returns whether it has changed the frame, which must then be decoded again."""
-    namespace, known, has_changed = frame.namespace or DEFAULT_NAMESPACE, served.routing.map, False
+    """Returns whether it has changed `data`, the bytes of the operations. They must then be decoded again."""
+    namespace, known, has_changed = batch.namespace, context.routing.map, False
     for at, op in reversed(list(enumerate(ops))):
         if isinstance(op, Op) and op.kind == PUT_MANY and op.many:
             is_mixed = known.at(namespace, min(op.many.keys)) is not known.at(namespace, max(op.many.keys))
             if is_mixed or (
-                served.gate.enabled and caller.lacks(namespace, op, served.key_offset(namespace))
+                context.gate.enabled and batch.caller.lacks(namespace, op, context.key_offset(namespace))
             ):
-                frame.operations[at : at + 1], has_changed = _rows(frame.operations[at]), True
+                data[at : at + 1], has_changed = _rows(data[at]), True
     return has_changed
 
 

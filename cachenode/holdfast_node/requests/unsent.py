@@ -1,4 +1,4 @@
-"""Limits the memory of responses that are encoded but not yet sent, over all streams of the process.
+"""Limits the memory of responses that are encoded but not yet sent, over all calls of a node.
 
 A stream sends one response at a time. Small responses need no permission, so callers of small values never
 wait for readers of large ones. For a larger response the stream reserves memory here, or waits in a queue.
@@ -21,7 +21,6 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Final
 
 from holdfast.errors import HoldfastError, Reason, error
 
@@ -34,7 +33,7 @@ RETRY_MS_MIN = 100
 RETRY_MS_MAX = 1000
 
 
-class Place:
+class Ticket:
     """A position in the queue. `wake` is called when memory is available; then use it or call `leave`."""
 
     __slots__ = ("granted", "wake")
@@ -54,7 +53,7 @@ class Unsent:
         self.bytes_max = bytes_max
         self.set_aside = 0
         self._granted = 0
-        self._line: deque[Place] = deque()
+        self._line: deque[Ticket] = deque()
         # Responses being sent, by stream: size and start time, oldest first.
         self._held: dict[Hashable, tuple[int, float]] = {}
         # Responses to stalled clients.
@@ -87,19 +86,19 @@ class Unsent:
             self.bytes -= found[0]
             self._grant()
 
-    def queue(self, wake: Callable[[], None]) -> Place:
+    def queue(self, wake: Callable[[], None]) -> Ticket:
         """Joins the queue."""
-        place = Place(wake)
-        self._line.append(place)
+        ticket = Ticket(wake)
+        self._line.append(ticket)
         self._grant()
-        return place
+        return ticket
 
-    def leave(self, place: Place) -> None:
+    def leave(self, ticket: Ticket) -> None:
         """Leaves the queue, or returns memory that was granted."""
-        if place.granted:
+        if ticket.granted:
             self._granted -= 1
-        elif place in self._line:
-            self._line.remove(place)
+        elif ticket in self._line:
+            self._line.remove(ticket)
         self._grant()
 
     def set_aside_for(self, size_bytes: int) -> bool:
@@ -135,10 +134,7 @@ class Unsent:
 
     def _grant(self) -> None:
         while self._line and self._is_open():
-            place = self._line.popleft()
-            place.granted = True
+            ticket = self._line.popleft()
+            ticket.granted = True
             self._granted += 1
-            place.wake()
-
-
-SHARED: Final = Unsent()
+            ticket.wake()

@@ -10,17 +10,13 @@ gets neither reason nor outcome. So long messages are cut, and map entries are i
 
 from __future__ import annotations
 
-from typing import Any
-
 import grpc
 from google.protobuf.any_pb2 import Any as AnyMessage
-from google.protobuf.message import DecodeError as WireError
-from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
-from holdfast.v1 import types_pb2 as types
 
-from holdfast_node.rpc import convert
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import StatusError, Trailers
 from holdfast_node.v1 import frame_pb2 as private
 
 ERROR_KEY = "holdfast-error-bin"
@@ -33,8 +29,6 @@ ERROR_TYPE_URL = "type.googleapis.com/holdfast.v1.Error"
 MESSAGE_BYTES_MAX = 400
 ERROR_BYTES_MAX = 2900
 DETAIL_BYTES_MAX = 900
-
-Metadata = tuple[tuple[str, str | bytes], ...]
 
 _CODES: dict[Reason, grpc.StatusCode] = {
     Reason.INVALID: grpc.StatusCode.INVALID_ARGUMENT,
@@ -72,19 +66,23 @@ def code_of(problem: HoldfastError) -> grpc.StatusCode:
     return code
 
 
-def message_of(problem: HoldfastError) -> str:
-    """The status message, for people."""
-    return _cut(str(problem))
+def status_of(problem: HoldfastError, code: grpc.StatusCode | None = None) -> StatusError:
+    """The status that ends a call with this error. code: if it differs from the error's own."""
+    number, message = (code or code_of(problem)).value[0], _cut(str(problem))
+    return StatusError(number, message, _trailers(problem, number, message), problem.reason)
 
 
-def trailers(problem: HoldfastError, status: grpc.StatusCode | None = None) -> Metadata:
-    """The full error as trailing metadata, with as many map entries as fit.
+def unimplemented(path: str) -> StatusError:
+    """The status of a call to a method that a port does not have."""
+    name = path.removeprefix("/holdfast.v1.")[:200]
+    message = f"holdfast.v1 has no method {name} on this port; server reflection lists those of the main one"
+    return status_of(error(Reason.INVALID, message, field="method"), grpc.StatusCode.UNIMPLEMENTED)
 
-    status: the status that the call ends with, if it differs from the error's own.
-    """
-    code = (status or code_of(problem)).value[0]
+
+def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
+    """The full error as trailing metadata, with as many map entries as fit."""
     detail = AnyMessage(type_url=ERROR_TYPE_URL, value=_fitting(problem, DETAIL_BYTES_MAX))
-    details = private.RpcStatus(code=code, message=message_of(problem), details=[detail])
+    details = private.RpcStatus(code=code, message=message, details=[detail])
     return (
         (ERROR_KEY, _fitting(problem, ERROR_BYTES_MAX)),
         (DETAILS_KEY, details.SerializeToString()),
@@ -94,7 +92,7 @@ def trailers(problem: HoldfastError, status: grpc.StatusCode | None = None) -> M
 
 def _fitting(problem: HoldfastError, bytes_max: int) -> bytes:
     """The encoded error, with as many map entries as fit."""
-    message = convert.error_message(problem)
+    message = messages.error_message(problem)
     message.message = _cut(message.message)
     room = bytes_max - message.ByteSize()
     if room < 0:
@@ -115,34 +113,3 @@ def _cut(text: str) -> str:
     if len(data) <= MESSAGE_BYTES_MAX:
         return data.decode()
     return data[: MESSAGE_BYTES_MAX - 3].decode(errors="ignore") + "..."
-
-
-def from_peer(failure: grpc.aio.AioRpcError, *, is_write: bool) -> HoldfastError:
-    """The error of a call that was forwarded to another node.
-
-    If its trailers hold no HoldfastError, the connection failed, and a write may have taken effect.
-    """
-    pairs: Any = failure.trailing_metadata() or ()
-    for key, value in pairs:
-        found = _read(value) if key == ERROR_KEY else None
-        if found is not None:
-            return found
-    if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-        return error(
-            Reason.INVALID, "the node that was asked runs a version without this method", field="method"
-        )
-    outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
-    if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return error(Reason.DEADLINE, "the deadline passed before the other node answered", outcome=outcome)
-    reason = Reason.LEADERSHIP_LOST if is_write else Reason.STOPPED
-    return error(reason, f"the node that was asked did not answer: {failure.details()}", outcome=outcome)
-
-
-def _read(value: bytes) -> HoldfastError | None:
-    """The other node's error. None if this version cannot parse it."""
-    try:
-        message = types.Error.FromString(value)
-        Reason(message.reason)
-    except (WireError, ValueError):
-        return None
-    return wire.failure(message)

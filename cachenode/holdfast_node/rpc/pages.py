@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 from holdfast.errors import HoldfastError
 
-from holdfast_node.access.gate import Claim, Gate
-from holdfast_node.network.http import Page, text
-from holdfast_node.requests.caller import Caller, NodeProofs
+from holdfast_node.access.gate import Gate
+from holdfast_node.monitoring.pages import Page, text
+from holdfast_node.requests.caller import Caller, Credentials, NodeProofs
 
 
 def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None:
@@ -17,8 +15,7 @@ def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None
         return None
     if not gate.is_known.is_set():
         return text(503, "this node waits for the rights from the placement group")
-    caller = Caller(gate, SimpleNamespace(peer=lambda: peer), NodeProofs())
-    caller.claim = Claim.of_authorization(authorization) if authorization else Claim()
+    caller = Caller(gate, Credentials(authorization or None, peer=peer), NodeProofs())
     try:
         if caller.grants(path).may_monitor:
             return None

@@ -6,24 +6,29 @@ v1alpha only; v1 has the same messages in another package, so the same servicer 
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Any
 
-import grpc
 from google.protobuf import text_format
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
+from holdfast._shared.network.direct import EOF
 from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, devices_pb2, placement_pb2
+
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.methods import Method
+from holdfast_node.rpc import convert
 
 METHOD = "ServerReflectionInfo"
 OLD_SERVICE = "grpc.reflection.v1alpha.ServerReflection"
 SERVICE = "grpc.reflection.v1.ServerReflection"
 
 
-def handlers() -> tuple[grpc.GenericRpcHandler[Any, Any], ...]:
-    """The handlers of both versions, for all public services of a node."""
+def methods() -> list[Method]:
+    """The methods of both versions, for all public services of a node."""
     pool = DescriptorPool()  # of its own: the default pool also has the messages between nodes
     modules = (cache_pb2, devices_pb2, placement_pb2, access_pb2, backup_pb2, health_pb2, reflection_pb2)
     files = [module.DESCRIPTOR for module in modules]
@@ -33,14 +38,18 @@ def handlers() -> tuple[grpc.GenericRpcHandler[Any, Any], ...]:
     names = [service.full_name for file in files for service in file.services_by_name.values()]
     library: Any = reflection  # its types do not have the servicer for asyncio
     servicer = library.aio.ReflectionServicer((*names, SERVICE), pool=pool)
-    method = grpc.stream_stream_rpc_method_handler(
-        servicer.ServerReflectionInfo,
-        request_deserializer=reflection_pb2.ServerReflectionRequest.FromString,
-        response_serializer=reflection_pb2.ServerReflectionResponse.SerializeToString,
-    )
-    return tuple(
-        grpc.method_handlers_generic_handler(service, {METHOD: method}) for service in (SERVICE, OLD_SERVICE)
-    )
+
+    async def serve(_: None, call: Call) -> None:
+        async for response in servicer.ServerReflectionInfo(_requests(call), None):
+            await call.send(response)
+
+    paths = (f"/{service}/{METHOD}" for service in (SERVICE, OLD_SERVICE))
+    return [Method(path, serve, None, takes_stream=True, gives_stream=True) for path in paths]
+
+
+async def _requests(call: Call) -> AsyncIterator[Any]:
+    while (data := await call.stream.read()) is not EOF:
+        yield convert.parsed(reflection_pb2.ServerReflectionRequest, data)
 
 
 def _add(pool: DescriptorPool, file: FileDescriptor) -> None:

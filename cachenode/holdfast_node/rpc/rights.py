@@ -60,7 +60,7 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
 @contextlib.contextmanager
 def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
     """Records an administrative call with its result, on the node that the caller has asked."""
-    if method in _NOT_RECORDED or caller.is_forwarded or getattr(request, "dry_run", False):
+    if method in _NOT_RECORDED or caller.is_node or getattr(request, "dry_run", False):
         yield
         return
     record, result = caller.recorder("admin"), "UNKNOWN"

@@ -17,9 +17,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
-import grpc
+from holdfast._shared.network.direct import EOF
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.token import other_origin
@@ -27,7 +26,10 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.op import SCAN, Op
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Method, methods_of
 from holdfast_node.requests.unsent import STALLED_S
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.text import event_with_text
@@ -35,34 +37,28 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
 from holdfast_node.shard.watcher import ReplayRoom, Watcher, WatchSlice
 
-SERVICE = "holdfast.v1.Watch"
-# For each stream. The hubs limit the watches of the whole node.
-WATCHES_PER_STREAM_MAX = 10_000
 # Unsent responses. Above this limit, no further requests of the client are read.
 ANSWERS_WAITING_MAX = 1000
 # Target size of a message. The last slice in it may exceed the target.
 MESSAGE_BYTES = 256 * limits.KIB
 # Minimum size that a slice counts for. The last slice of a watch has no events but names the new shards.
 SLICE_BYTES_MIN = 1024
-_EOF: Any = grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 
 
 class WatchService:
     """Handlers of Watch."""
 
-    def __init__(self, served: NodeContext) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
 
-    def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
-        """What to register with the server."""
-        return grpc.method_handlers_generic_handler(
-            SERVICE, {"Watch": grpc.stream_stream_rpc_method_handler(self.watch)}
-        )
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        return methods_of(pb, "Watch", {"Watch": self.watch})
 
-    async def watch(self, _: Any, context: Any) -> None:
+    async def watch(self, _: None, call: Call) -> None:
         """Serves one stream to its end."""
-        await self._served.formed()
-        await WatchStream(self._served, context).run()
+        await self._context.formed()
+        await WatchStream(self._context, call).run()
 
 
 class _Watch:
@@ -84,10 +80,10 @@ class _Watch:
 class WatchStream:
     """Serves one stream; `run` ends with it."""
 
-    def __init__(self, served: NodeContext, context: Any) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, call: Call) -> None:
         self._context = context
-        self._caller = served.caller(context)
+        self._stream = call.stream
+        self._caller = call.caller
         self._watches: dict[int, _Watch] = {}
         # Unsent slices, in order. The response to an invalid request has no watch.
         self._queue: deque[tuple[_Watch | None, int, WatchSlice]] = deque()
@@ -101,11 +97,11 @@ class WatchStream:
         """Reads requests and sends slices until both sides are done."""
         writer = asyncio.create_task(self._write(), name="holdfast-watch-writer")
         writer.add_done_callback(lambda _: self._sent.set())
-        self._served.gate.listeners.add(self._check_rights)
+        self._context.gate.listeners.add(self._check_rights)
         try:
             while True:
-                data = await self._context.read()
-                if data is _EOF:
+                data = await self._stream.read()
+                if data is EOF:
                     break
                 self.take(data)
                 while len(self._queue) > ANSWERS_WAITING_MAX:
@@ -113,7 +109,7 @@ class WatchStream:
             while self._watches or self._queue or self._is_sending:
                 await self._one_sent(writer)
         finally:
-            self._served.gate.listeners.discard(self._check_rights)
+            self._context.gate.listeners.discard(self._check_rights)
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
             for watch in list(self._watches.values()):
@@ -145,9 +141,9 @@ class WatchStream:
                 case "probe":
                     self._prove(request.probe.id)
                 case _:
-                    raise convert.invalid("act", "is required: start or cancel")
+                    raise messages.invalid("act", "is required: start or cancel")
         except HoldfastError as problem:
-            self._served.traffic.failed(problem.reason)
+            self._context.traffic.failed(problem.reason)
             self._queue.append((None, number, WatchSlice([], 0, None, cancelled=problem)))
             self._wake.set()
 
@@ -160,21 +156,21 @@ class WatchStream:
 
     def _start(self, number: int, start: pb.WatchStart) -> None:
         if not number:
-            raise convert.invalid("watch", "is required, at least 1")
+            raise messages.invalid("watch", "is required, at least 1")
         if number in self._watches:
-            raise convert.invalid("watch", f"{number} is in use on this stream")
-        if len(self._watches) >= WATCHES_PER_STREAM_MAX:
-            message = f"a stream carries at most {WATCHES_PER_STREAM_MAX} watches"
+            raise messages.invalid("watch", f"{number} is in use on this stream")
+        if len(self._watches) >= limits.WATCHES_PER_STREAM_MAX:
+            message = f"a stream carries at most {limits.WATCHES_PER_STREAM_MAX} watches"
             raise error(Reason.BUSY, message)
-        if self._served.closing:
+        if self._context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
-        routing, namespace = self._served.routing, start.namespace or DEFAULT_NAMESPACE
-        if self._served.gate.is_active:
+        routing, namespace = self._context.routing, start.namespace or DEFAULT_NAMESPACE
+        if self._context.gate.is_active:
             self._caller.enter(namespace)
         places, among = convert.watch_range(start, routing.hashed_by(namespace))
         scan = Op(0, SCAN, b"", range=places, among=among)
-        if self._served.gate.is_active:
-            self._caller.check(namespace, scan, self._served.key_offset(namespace))
+        if self._context.gate.is_active:
+            self._caller.check(namespace, scan, self._context.key_offset(namespace))
         shard = routing.locate_range(namespace, places)
         if isinstance(shard, HoldfastError):
             raise shard
@@ -188,16 +184,16 @@ class WatchStream:
             or_snapshot=start.or_snapshot,
             with_previous=start.with_previous,
             keys_only=start.keys_only,
-            now=self._served.now(),
+            now=self._context.now(),
             room=self._room,
         )
         self._watches[number] = watch
-        self._served.traffic.watches += 1
+        self._context.traffic.watches += 1
 
     def _point_of(self, start: pb.WatchStart, shard: Shard) -> tuple[int, int] | None:
         """The point to resume from. A point of another cluster or incarnation counts as compacted."""
         point = convert.watch_point(start)
-        theirs, ours = getattr(start, "from"), self._served  # `from` is a Python keyword
+        theirs, ours = getattr(start, "from"), self._context  # `from` is a Python keyword
         other = other_origin(theirs.cluster_id, theirs.incarnation, ours.cluster_id, ours.incarnation)
         if point is None or not other:
             return point
@@ -208,10 +204,10 @@ class WatchStream:
 
     def _check_rights(self) -> None:
         """Cancels the watches that the caller may no longer have. Their unsent events are dropped."""
-        for watch in list(self._watches.values()) if self._served.gate.is_active else ():
+        for watch in list(self._watches.values()) if self._context.gate.is_active else ():
             entry = watch.shard.entry
             try:
-                self._caller.check(entry.namespace, watch.scan, self._served.key_offset(entry.namespace))
+                self._caller.check(entry.namespace, watch.scan, self._context.key_offset(entry.namespace))
             except HoldfastError as problem:
                 self._forget(watch)
                 self._queue.append((None, watch.number, WatchSlice([], 0, None, cancelled=problem)))
@@ -222,7 +218,7 @@ class WatchStream:
         if self._watches.get(watch.number) is not watch:
             return
         del self._watches[watch.number]
-        self._served.traffic.watches -= 1
+        self._context.traffic.watches -= 1
         if watch.watcher is not None:
             watch.shard.hub.cancel(watch.watcher)
         self._sent.set()
@@ -244,12 +240,12 @@ class WatchStream:
                 slices = [
                     (number, watch.shard.entry.group if watch else 0, part) for watch, number, part in leaving
                 ]
-                served = self._served
+                context = self._context
                 message = convert.watch_message(
-                    slices, served.cluster_id, served.incarnation, served.feature_level
+                    slices, context.cluster_id, context.incarnation, context.feature_level
                 )
                 if len(message) <= limits.RESPONSE_FREE_BYTES:
-                    await self._context.write(message)
+                    await self._stream.write(message)
                 else:
                     await self._write_large(message)
                 for watch, _, part in leaving:
@@ -273,7 +269,7 @@ class WatchStream:
 
         timer = loop.call_later(STALLED_S, check)
         try:
-            await self._context.write(message)
+            await self._stream.write(message)
         finally:
             timer.cancel()
 
@@ -300,7 +296,7 @@ class WatchStream:
 
     def _has_left(self, watch: _Watch, part: WatchSlice) -> None:
         if part.cancelled is not None:
-            self._served.traffic.failed(part.cancelled.reason)
+            self._context.traffic.failed(part.cancelled.reason)
             self._forget(watch)
         elif watch.watcher is not None:
             watch.watcher.taken(part.size_bytes)

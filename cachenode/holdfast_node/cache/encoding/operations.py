@@ -113,6 +113,13 @@ def decode_each(operations: Iterable[bytes], units: Units | None = None) -> list
     return decoded
 
 
+def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, Op]:
+    """Changes the not_after of a decoded write. Returns its new bytes, and what they decode to."""
+    message.not_after_ms = not_after_ms
+    data = message.SerializeToString()
+    return data, _new(Op, (*op[:3], not_after_ms, zlib.crc32(data), *op[5:]))
+
+
 def _plain(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
     """Decodes a put without conditions or a get without a bound; None: `_decode` must do it.
 

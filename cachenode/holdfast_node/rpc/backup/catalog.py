@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-import grpc
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.errors import Reason, error
@@ -26,10 +25,11 @@ from holdfast_node.placement.cluster import Refusal, ids
 from holdfast_node.placement.commands import SetPlanning
 from holdfast_node.placement.policies.node_choice import new_namespace
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc.convert import invalid
+from holdfast_node.requests.messages import invalid
+from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
 from holdfast_node.rpc.placement.access_service import SPREAD_S, AccessWriter
-from holdfast_node.rpc.placement.leader import Handler, Leading
+from holdfast_node.rpc.placement.leader import Act, Leading
 
 ALL_NODES_S = 3.0
 ENTRY_BYTES = 256 << 10
@@ -49,13 +49,13 @@ def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
 class CatalogCalls:
     """Handlers of these methods."""
 
-    def __init__(self, served: NodeContext, writer: AccessWriter) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, writer: AccessWriter) -> None:
+        self._context = context
         self._writer = writer
 
-    def handlers(self) -> dict[str, grpc.RpcMethodHandler[Any, Any]]:
+    def handlers(self) -> dict[str, Handler]:
         """The handlers by method name."""
-        acts: dict[str, Handler] = {
+        acts: dict[str, Act] = {
             "GetCatalog": self._get, "BeginRestore": self._begin, "StageNamespace": self._stage,
             "EndRestore": self._end,
         }  # fmt: skip
@@ -64,7 +64,7 @@ class CatalogCalls:
     async def _get(self, leading: Leading, _: Any) -> pb.GetCatalogResponse:
         state = leading.state
         catalog = pb.Catalog(
-            cluster_id=self._served.cluster_id,
+            cluster_id=self._context.cluster_id,
             incarnation=state.incarnation,
             feature_level=state.level,
             namespaces=[
@@ -154,7 +154,7 @@ class CatalogCalls:
 
     async def _old_shards_removed(self, leading: Leading, restore: pb.Restore) -> None:
         """Waits until no node can serve the shards that were replaced. Raises BUSY."""
-        state, deadline = leading.state, self._served.now() + ALL_NODES_S
+        state, deadline = leading.state, self._context.now() + ALL_NODES_S
         while True:
             planned = {part.group for plan in state.plans.values() for part in plan.sources}
             planned |= {part.group for plan in state.plans.values() for part in plan.targets}
@@ -171,7 +171,7 @@ class CatalogCalls:
             ]
             if not behind:
                 return
-            if self._served.now() > deadline:
+            if self._context.now() > deadline:
                 names = ", ".join(restore.staged)
                 raise error(Reason.BUSY, f"nodes {ids(behind)} do not know the new shards of {names} yet")
             await asyncio.sleep(0.05)

@@ -7,7 +7,6 @@ import time
 from functools import partial
 from typing import Any
 
-import grpc
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.errors import Reason, error
 from holdfast.v1 import backup_pb2 as pb
@@ -16,8 +15,10 @@ from holdfast_raft.errors import RaftError
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc import convert
+from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.backup.catalog import CatalogCalls, own_restore
 from holdfast_node.rpc.callbacks import caught_up, result_of
 from holdfast_node.rpc.placement.access_service import AccessWriter
@@ -25,7 +26,6 @@ from holdfast_node.rpc.rights import authorize
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.shard import Shard
 
-SERVICE = "holdfast.v1.Backup"
 LOAD_PERCENT_DEFAULT = 20
 READERS_MAX = 4
 STALLED_S = 120.0
@@ -36,70 +36,66 @@ PROPOSAL_S = 10.0
 class BackupService:
     """Handlers of Backup."""
 
-    def __init__(self, served: NodeContext, core: NodeCore, writer: AccessWriter) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, core: NodeCore, writer: AccessWriter) -> None:
+        self._context = context
         self._core = core
-        self._catalog = CatalogCalls(served, writer)
+        self._catalog = CatalogCalls(context, writer)
         self._readers = asyncio.Semaphore(READERS_MAX)
 
-    def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
-        """What to register with the server."""
-        methods = self._catalog.handlers()
-        methods["ReadShard"] = grpc.unary_stream_rpc_method_handler(
-            self._read_shard, pb.ReadShardRequest.FromString, pb.ReadShardResponse.SerializeToString
-        )
-        methods["WriteRecords"] = grpc.unary_unary_rpc_method_handler(
-            self._write_records, pb.WriteRecordsRequest.FromString, pb.WriteRecordsResponse.SerializeToString
-        )
-        return grpc.method_handlers_generic_handler(SERVICE, methods)
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        own: dict[str, Handler] = {"ReadShard": self._read_shard, "WriteRecords": self._write_records}
+        return methods_of(pb, "Backup", self._catalog.handlers() | own)
 
     def _shard(self, group: int) -> Shard:
-        shard = self._served.routing.group(group)
+        shard = self._context.routing.group(group)
         if shard is None:
             raise error(Reason.WRONG_SHARD, f"group {group} has no replica on this node")
         return shard
 
-    async def _read_shard(self, request: pb.ReadShardRequest, context: Any) -> None:
-        await self._served.formed()
+    async def _read_shard(self, request: pb.ReadShardRequest, call: Call) -> None:
+        await self._context.formed()
         shard = self._shard(request.group)
         if self._readers.locked():
             raise error(Reason.BUSY, f"this node is sending {READERS_MAX} shards", retry_after_ms=1000)
         async with self._readers:
             await caught_up(shard)
-            if closed := self._served.gate.closed(shard.entry.namespace, for_backup=True):
+            if closed := self._context.gate.closed(shard.entry.namespace, for_backup=True):
                 raise closed
             try:
-                await self._send_image(shard, request, context)
+                await self._send_image(shard, request, call)
             except TimeoutError:
                 raise error(Reason.DEADLINE, f"the backup took no keys for {STALLED_S:g} s") from None
 
-    async def _send_image(self, shard: Shard, request: pb.ReadShardRequest, context: Any) -> None:
-        caller = self._served.caller(context)
+    async def _send_image(self, shard: Shard, request: pb.ReadShardRequest, call: Call) -> None:
         rest = 100 / min(request.load_percent or LOAD_PERCENT_DEFAULT, 100) - 1
         image = shard.state.freeze()
         try:
             head = pb.ReadShardResponse(
-                shard=shard_message(shard.entry), index=shard.group.applied_index, revision=image.revision,
-                stamp_ms=shard.time_ms(), keys=image.key_count,
-            )  # fmt: skip
-            await asyncio.wait_for(context.write(head), STALLED_S)
+                shard=shard_message(shard.entry),
+                index=shard.group.applied_index,
+                revision=image.revision,
+                stamp_ms=shard.time_ms(),
+                keys=image.key_count,
+            )
+            await asyncio.wait_for(call.send(head), STALLED_S)
             began = time.thread_time()
             for places, records in image.records():
-                authorize(caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
+                authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
                 response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
                 await asyncio.sleep(rest * (time.thread_time() - began))
-                await asyncio.wait_for(context.write(response), STALLED_S)
+                await asyncio.wait_for(call.send(response), STALLED_S)
                 began = time.thread_time()
         finally:
             image.release()
 
-    async def _write_records(self, request: pb.WriteRecordsRequest, _: Any) -> Any:
+    async def _write_records(self, request: pb.WriteRecordsRequest, _: Call) -> Any:
         shard = self._shard(request.group)
         keys = RestoredKeys(
             list(request.records.places), list(request.records.records), request.stamp_ms, request.revision
         )
         self._check_write(shard, request, keys)
-        deadline = self._served.now() + PROPOSAL_S
+        deadline = self._context.now() + PROPOSAL_S
         outcome = await result_of(partial(shard.propose, partial(encode_restored, keys=keys), deadline))
         if isinstance(outcome, RaftError):
             raise from_raft(outcome, shard.entry)
@@ -109,17 +105,17 @@ class BackupService:
 
     def _check_write(self, shard: Shard, request: pb.WriteRecordsRequest, keys: RestoredKeys) -> None:
         entry, state = shard.entry, shard.state
-        restore = own_restore(self._served.gate.table, request.id)
+        restore = own_restore(self._context.gate.table, request.id)
         if entry.namespace not in (restore.staged if request.revision else restore.namespaces):
-            raise convert.invalid("group", f"is of namespace {entry.namespace}, which is not being restored")
+            raise messages.invalid("group", f"is of namespace {entry.namespace}, which is not being restored")
         try:
             keys.checked()
         except ValueError as problem:
-            raise convert.invalid("records", str(problem)) from None
+            raise messages.invalid("records", str(problem)) from None
         if keys.places and not (min(keys.places) in entry.range and max(keys.places) in entry.range):
-            raise convert.invalid("records", "has keys of another shard")
+            raise messages.invalid("records", "has keys of another shard")
         if not shard.is_leader:
-            leader = self._served.address_of(shard.leader or 0)
+            leader = self._context.address_of(shard.leader or 0)
             raise error(Reason.NOT_LEADER, f"this node does not lead group {entry.group}", leader=leader)
         # With another budget the shard could evict the keys. Writes in the queue would not be counted.
         has_policy = self._core.epoch >= request.epoch and state.policy == self._core.policy_of(

@@ -14,9 +14,10 @@ from holdfast_node.cache.keyspace.bucket import HEADER
 from holdfast_node.cache.keyspace.history import EXPIRED, author_of, event_of
 from holdfast_node.cache.keyspace.inherited_events import Change
 from holdfast_node.cache.op import GET, Op
-from holdfast_node.node.forwarder import Forwarder, was_forwarded
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc import convert
 from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
 
@@ -28,33 +29,33 @@ TIMEOUT_S = 5.0
 class HistoryCalls:
     """The handler of the method."""
 
-    def __init__(self, served: NodeContext, forwarder: Forwarder) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
+        self._context = context
         self._forwarder = forwarder
         self._one_at_a_time = asyncio.Lock()  # each search holds a list of all events
 
-    async def history(self, request: pb.HistoryRequest, context: Any) -> Any:
-        served, namespace = self._served, request.key.namespace or DEFAULT_NAMESPACE
-        await served.formed()
+    async def history(self, request: pb.HistoryRequest, call: Call) -> Any:
+        context, namespace = self._context, request.key.namespace or DEFAULT_NAMESPACE
+        await context.formed()
         key = request.key.key or request.key.key_text.encode()
-        served.caller(context).check(namespace, Op(0, GET, key), 0)
+        call.caller.check(namespace, Op(0, GET, key), 0)
         if not 0 < len(key) <= limits.KEY_BYTES_MAX:
-            raise convert.invalid("key", f"must have 1..{limits.KEY_BYTES_MAX} bytes, has {len(key)}")
+            raise messages.invalid("key", f"must have 1..{limits.KEY_BYTES_MAX} bytes, has {len(key)}")
         if request.limit > CHANGES_MAX:
-            raise convert.invalid("limit", f"may be {CHANGES_MAX}, is {request.limit}")
-        units = served.routing.hashed_by(namespace)
+            raise messages.invalid("limit", f"may be {CHANGES_MAX}, is {request.limit}")
+        units = context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
-        shard = served.routing.locate(namespace, place)
+        shard = context.routing.locate(namespace, place)
         if not isinstance(shard, HoldfastError):
             async with self._one_at_a_time:
                 return await _search(shard, key, place, request.limit or CHANGES_DEFAULT)
-        if shard.reason is Reason.WRONG_SHARD and not was_forwarded(context.invocation_metadata()):
+        if shard.reason is Reason.WRONG_SHARD and not call.is_forwarded:
             for replica in (replica for entry in shard.shards for replica in entry.replicas):
-                if served.is_connected(replica.node):
-                    return await self._forwarder.call(
-                        replica.address, "/holdfast.v1.Cache/History", request, pb.HistoryResponse.FromString,
-                        timeout_s=TIMEOUT_S, is_write=False,
-                    )  # fmt: skip
+                if context.is_connected(replica.node):
+                    headers = self._forwarder.forwarding(call.caller.vouched())
+                    return await self._forwarder.ask(
+                        replica.address, "History", request, TIMEOUT_S, metadata=headers
+                    )
         raise shard
 
 

@@ -1,81 +1,71 @@
 """The service holdfast.v1.Cache: one stream for SDK clients, and a unary method for each operation.
 
-Any node accepts any unary call. unary/requests.py converts the request, unary/calls.py carries it out on this
-node or another one, and this module builds the response.
-
-The stream is registered without message types, so its frames arrive as bytes. A frame that cannot be parsed
-is then answered with an error, and the stream stays open.
+Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
+another one, and this module builds the response.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import grpc
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
 
-from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.gateway import Answered, Unary
-from holdfast_node.requests.peer_links import PeerCalls
-from holdfast_node.rpc.cache import unary as requests
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.methods import Handler, Method, methods_of
+from holdfast_node.requests.request import Asked
+from holdfast_node.rpc import errors
+from holdfast_node.rpc.cache import unary
 from holdfast_node.rpc.cache.history import HistoryCalls
 from holdfast_node.rpc.cache.stream import CacheStream
-from holdfast_node.rpc.handlers import was_repeated
 from holdfast_node.rpc.text import add_text
 
-SERVICE = "holdfast.v1.Cache"
+# Stops a gRPC client from retrying a write by itself when the retry would be refused. The caller would see
+# that refusal instead of the original error.
+NO_REPEAT = (("grpc-retry-pushback-ms", "-1"),)
+# Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
+_SURE = frozenset(
+    (Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
+)
 
 
 class CacheService:
     """Handlers of Cache."""
 
-    def __init__(self, served: NodeContext, forwarder: Forwarder) -> None:
-        self._served = served
-        self._unary = Unary(served, PeerCalls(forwarder, served.now))
-        self._history = HistoryCalls(served, forwarder)
+    def __init__(self, context: NodeContext, gateway: Gateway, forwarder: Forwarder) -> None:
+        self._context = context
+        self._gateway = gateway
+        self._history = HistoryCalls(context, forwarder)
         self._streams: set[CacheStream] = set()
 
-    def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
-        """What to register with the server."""
-        methods = {
-            name: grpc.unary_unary_rpc_method_handler(
-                self._unary_handler(shape, is_read=request in _READS),
-                request_deserializer=request.FromString,
-                response_serializer=lambda message: message.SerializeToString(),
-            )
-            for name, (request, shape) in _UNARY.items()
-        }
-        methods["History"] = grpc.unary_unary_rpc_method_handler(
-            self._history.history, pb.HistoryRequest.FromString, pb.HistoryResponse.SerializeToString
-        )
-        methods["Stream"] = grpc.stream_stream_rpc_method_handler(self.stream)
-        return grpc.method_handlers_generic_handler(SERVICE, methods)
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        handlers: dict[str, Handler] = {name: partial(self._unary, name) for name in _SHAPES}
+        return methods_of(pb, "Cache", handlers | {"History": self._history.history, "Stream": self.stream})
 
     # ---- the stream -----------------------------------------------------------------
 
-    async def stream(self, _: Any, context: Any) -> None:
+    async def stream(self, _: None, call: Call, *, is_direct: bool = False) -> None:
         """Serves one stream to its end."""
-        await self._served.formed()
-        stream = CacheStream(self._served, context)
+        await self._context.formed()
+        stream, traffic = CacheStream(self._context, call, is_direct=is_direct), self._context.traffic
         self._streams.add(stream)
-        self._served.traffic.streams += 1
+        traffic.streams += 1
+        traffic.direct_streams += is_direct
         try:
             await stream.run()
         finally:
             self._streams.discard(stream)
-            self._served.traffic.streams -= 1
-
-    async def direct_stream(self, context: Any) -> None:
-        """Serves one stream of the direct path."""
-        self._served.traffic.direct_streams += 1
-        try:
-            await self.stream(None, context)
-        finally:
-            self._served.traffic.direct_streams -= 1
+            traffic.streams -= 1
+            traffic.direct_streams -= is_direct
 
     def say_goodbye(self) -> None:
         """Announces on every stream that the node is about to shut down."""
@@ -84,29 +74,46 @@ class CacheService:
 
     # ---- unary methods ----------------------------------------------------------------
 
-    def _unary_handler(self, shape: Shape, *, is_read: bool) -> Callable[[Any, Any], Any]:
-        """The handler of one unary method."""
+    async def _unary(self, name: str, request: Any, call: Call) -> Any:
+        asked = unary.asked(request)
+        is_write = name not in ("Get", "Scan")
+        if call.is_repeated and not asked.session and (refusal := unary.repeat_problem(asked.operation)):
+            raise refusal
+        try:
+            await self._context.formed()
+            answers, result = await self._gateway.ask(asked, call)
+        except HoldfastError as problem:
+            if is_write:
+                raise _status_of_write(unary.as_given(problem, request), asked, call) from None
+            raise unary.as_given(problem, request) from None
+        response = _SHAPES[name](asked.operation, self._header(answers), result)
+        if getattr(request, "text", False):
+            add_text(response, keys_only=asked.operation.scan.keys_only)
+        return response
 
-        async def handle(request: Any, context: Any) -> Any:
-            asked = requests.asked(request)
-            if not is_read and not asked.session and was_repeated(context):
-                problem = requests.repeat_problem(asked.operation)
-                if problem is not None:
-                    raise problem
-            await self._served.formed()
-            remaining = context.time_remaining()
-            timeout_s = limits.TIMEOUT_MS_DEFAULT / 1000 if remaining is None else remaining
-            timeout_s = min(timeout_s, limits.TIMEOUT_MS_MAX / 1000)
-            try:
-                answered = await self._unary.ask(asked, timeout_s, context)
-            except HoldfastError as problem:
-                raise requests.as_given(problem, request) from None
-            response = shape(asked.operation, answered)
-            if getattr(request, "text", False):
-                add_text(response, keys_only=asked.operation.scan.keys_only)
-            return response
+    def _header(self, answers: pb.Answers) -> pb.Header:
+        context = self._context
+        return pb.Header(
+            node=answers.node,
+            level=answers.level,
+            applied_index=answers.applied_index,
+            age_ms=answers.age_ms if answers.HasField("age_ms") else None,
+            token=types.Token(
+                cluster_id=context.cluster_id, entries=[answers.token], incarnation=context.incarnation
+            ),
+            stamp_ms=answers.stamp_ms or context.wall_ms(),
+        )
 
-        return handle
+
+def _status_of_write(problem: HoldfastError, asked: Asked, call: Call) -> StatusError:
+    """Allows for the attempts that a gRPC client makes by itself."""
+    code = errors.code_of(problem)
+    if call.is_repeated and problem.reason not in _SURE:
+        problem = problem.under(Outcome.UNKNOWN)
+    status = errors.status_of(problem, code)
+    if code is grpc.StatusCode.UNAVAILABLE and not asked.session and unary.repeat_problem(asked.operation):
+        status.trailers += NO_REPEAT
+    return status
 
 
 # ---- answers --------------------------------------------------------------------------
@@ -116,8 +123,7 @@ def _value(result: pb.Result) -> bytes | None:
     return result.value if result.HasField("value") else None
 
 
-def _get(operation: pb.Operation, answered: Answered) -> pb.GetResponse:
-    header, result = answered
+def _get(operation: pb.Operation, header: pb.Header, result: pb.Result) -> pb.GetResponse:
     if not result.HasField("value"):
         return pb.GetResponse(header=header)
     response = pb.GetResponse(header=header, found=True)
@@ -127,13 +133,11 @@ def _get(operation: pb.Operation, answered: Answered) -> pb.GetResponse:
     return response
 
 
-def _put(_: pb.Operation, answered: Answered) -> pb.PutResponse:
-    header, result = answered
+def _put(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.PutResponse:
     return pb.PutResponse(header=header, revision=result.revision, previous=_value(result))
 
 
-def _delete(_: pb.Operation, answered: Answered) -> pb.DeleteResponse:
-    header, result = answered
+def _delete(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.DeleteResponse:
     return pb.DeleteResponse(
         header=header,
         revision=result.revision,
@@ -144,36 +148,33 @@ def _delete(_: pb.Operation, answered: Answered) -> pb.DeleteResponse:
     )
 
 
-def _compare_and_set(_: pb.Operation, answered: Answered) -> pb.CompareAndSetResponse:
-    return pb.CompareAndSetResponse(header=answered.header, revision=answered.result.revision)
+def _compare_and_set(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.CompareAndSetResponse:
+    return pb.CompareAndSetResponse(header=header, revision=result.revision)
 
 
-def _increment(_: pb.Operation, answered: Answered) -> pb.IncrementResponse:
-    header, result = answered
+def _increment(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.IncrementResponse:
     return pb.IncrementResponse(header=header, revision=result.revision, number=result.number)
 
 
-def _touch(_: pb.Operation, answered: Answered) -> pb.TouchResponse:
-    return pb.TouchResponse(header=answered.header, revision=answered.result.revision)
+def _touch(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.TouchResponse:
+    return pb.TouchResponse(header=header, revision=result.revision)
 
 
-def _scan(_: pb.Operation, answered: Answered) -> pb.ScanResponse:
-    return pb.ScanResponse(header=answered.header, page=answered.result.page)
+def _scan(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.ScanResponse:
+    return pb.ScanResponse(header=header, page=result.page)
 
 
-def _txn(_: pb.Operation, answered: Answered) -> pb.TxnResponse:
-    return pb.TxnResponse(header=answered.header, result=answered.result.txn)
+def _txn(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.TxnResponse:
+    return pb.TxnResponse(header=header, result=result.txn)
 
 
-_READS = (pb.GetRequest, pb.ScanRequest)
-Shape = Callable[[pb.Operation, Answered], Any]
-_UNARY: dict[str, tuple[Any, Shape]] = {
-    "Get": (pb.GetRequest, _get),
-    "Put": (pb.PutRequest, _put),
-    "Delete": (pb.DeleteRequest, _delete),
-    "CompareAndSet": (pb.CompareAndSetRequest, _compare_and_set),
-    "Increment": (pb.IncrementRequest, _increment),
-    "Touch": (pb.TouchRequest, _touch),
-    "Scan": (pb.ScanRequest, _scan),
-    "Txn": (pb.TxnRequest, _txn),
+_SHAPES: dict[str, Callable[[pb.Operation, pb.Header, pb.Result], Any]] = {
+    "Get": _get,
+    "Put": _put,
+    "Delete": _delete,
+    "CompareAndSet": _compare_and_set,
+    "Increment": _increment,
+    "Touch": _touch,
+    "Scan": _scan,
+    "Txn": _txn,
 }

@@ -10,7 +10,7 @@ Pure: no clock, network, files. Raises nothing but HoldfastError.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -19,10 +19,10 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
+from holdfast_node.requests import messages
+from holdfast_node.requests.request import Asked
 from holdfast_node.rpc import convert
 
-# Of calls without a request id, until the node names them.
-NO_SEQUENCE = 1
 # Fields of a unary request, the operation's field that each became, and its name in the request.
 _GIVEN_AS = (
     ("request_id", "not_after_ms", "request_id.not_after_ms"),
@@ -38,30 +38,11 @@ _GIVEN_AS = (
 )
 
 
-class Asked(NamedTuple):
-    """One unary call.
-
-    Attributes:
-        operation: without not_after_ms, unless the caller has named the write.
-        session: of the caller's request id; empty: it sent none.
-        token: of a SESSION read; None for everything else.
-    """
-
-    namespace: str
-    operation: pb.Operation
-    session: bytes = b""
-    token: types.Token | None = None
-
-
 def _key(key: pb.Key) -> tuple[str, bytes]:
     name = key.WhichOneof("name")
     if name is None:
-        raise convert.invalid("key", "is required: key, or key_text")
+        raise messages.invalid("key", "is required: key, or key_text")
     return key.namespace or DEFAULT_NAMESPACE, key.key if name == "key" else key.key_text.encode()
-
-
-def _operation(**fields: Any) -> pb.Operation:
-    return pb.Operation(sequence=NO_SEQUENCE, **fields)
 
 
 def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
@@ -71,13 +52,13 @@ def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
     name: pb.RequestId = request.request_id
     if len(name.session) != limits.SESSION_ID_BYTES:
         found = len(name.session)
-        raise convert.invalid(
+        raise messages.invalid(
             "request_id.session", f"must be {limits.SESSION_ID_BYTES} bytes, these are {found}"
         )
     if not 1 <= name.sequence <= limits.SEQUENCE_MAX:
-        raise convert.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
+        raise messages.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
     if not 1 <= name.not_after_ms < 2**63:
-        raise convert.invalid(
+        raise messages.invalid(
             "request_id.not_after_ms", "is required: header.stamp_ms of an earlier answer, plus your patience"
         )
     operation.sequence, operation.not_after_ms = name.sequence, name.not_after_ms
@@ -88,49 +69,54 @@ def _fill_value(part: Any, request: Any, field: str) -> None:
     """Takes the value from `value_text`, if that is given."""
     if request.HasField("value_text"):
         if part.value:
-            raise convert.invalid("value_text", f"excludes {field}.value")
+            raise messages.invalid("value_text", f"excludes {field}.value")
         part.value = request.value_text.encode()
 
 
-def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> types.Token | None:
-    """The token of a SESSION read; None for other levels.
+def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
+    """The token of a SESSION read; empty for other levels.
 
     An empty token contains nothing that the caller has seen, so the read becomes linearizable.
     """
     if part.level != types.LEVEL_SESSION:
-        return None
+        return b""
     if not token.entries:
         part.level = types.LEVEL_LINEARIZABLE
-    return token
+        return b""
+    data: bytes = token.SerializeToString()
+    if len(data) > limits.TOKEN_BYTES_MAX:
+        message = f"the token cannot be used: it has {len(data)} bytes, at most {limits.TOKEN_BYTES_MAX}"
+        raise error(Reason.BAD_TOKEN, message, field="token")
+    return data
 
 
 def _get(request: pb.GetRequest) -> Asked:
     namespace, key = _key(request.key)
-    operation = _operation(key=key, get=request.get)
+    operation = pb.Operation(key=key, get=request.get)
     return Asked(namespace, operation, token=_session_token(operation.get, request.token))
 
 
 def _put(request: pb.PutRequest) -> Asked:
     namespace, key = _key(request.key)
-    operation = _operation(key=key, put=request.put)
+    operation = pb.Operation(key=key, put=request.put)
     _fill_value(operation.put, request, "put")
     return _named(namespace, operation, request)
 
 
 def _delete(request: pb.DeleteRequest) -> Asked:
     """Of one key, or of a range."""
-    operation = _operation(delete=request.delete)
+    operation = pb.Operation(delete=request.delete)
     given = convert.range_texts(request)
     for name in given:
         # An empty variable in somebody's script must not delete everything.
         if not getattr(request, name):
-            raise convert.invalid(name, "is empty; to delete every key give an empty delete.range")
+            raise messages.invalid(name, "is empty; to delete every key give an empty delete.range")
     if given:
         convert.fill_range(operation.delete.range, request, "delete.range")
     if not operation.delete.HasField("range"):
         namespace, operation.key = _key(request.key)
     elif request.key.WhichOneof("name") is not None:
-        raise convert.invalid("key", "must be absent when a range is deleted; only its namespace counts")
+        raise messages.invalid("key", "must be absent when a range is deleted; only its namespace counts")
     else:
         namespace = request.key.namespace or DEFAULT_NAMESPACE
     return _named(namespace, operation, request)
@@ -138,36 +124,36 @@ def _delete(request: pb.DeleteRequest) -> Asked:
 
 def _compare_and_set(request: pb.CompareAndSetRequest) -> Asked:
     namespace, key = _key(request.key)
-    operation = _operation(key=key, compare_and_set=request.compare_and_set)
+    operation = pb.Operation(key=key, compare_and_set=request.compare_and_set)
     _fill_value(operation.compare_and_set, request, "compare_and_set")
     return _named(namespace, operation, request)
 
 
 def _increment(request: pb.IncrementRequest) -> Asked:
     namespace, key = _key(request.key)
-    return _named(namespace, _operation(key=key, increment=request.increment), request)
+    return _named(namespace, pb.Operation(key=key, increment=request.increment), request)
 
 
 def _touch(request: pb.TouchRequest) -> Asked:
     namespace, key = _key(request.key)
-    return _named(namespace, _operation(key=key, touch=request.touch), request)
+    return _named(namespace, pb.Operation(key=key, touch=request.touch), request)
 
 
 def _scan(request: pb.ScanRequest) -> Asked:
-    operation = _operation(scan=request.scan)
+    operation = pb.Operation(scan=request.scan)
     convert.fill_range(operation.scan.range, request, "scan.range")
     token = _session_token(operation.scan, request.token)
     return Asked(request.namespace or DEFAULT_NAMESPACE, operation, token=token)
 
 
 def _txn(request: pb.TxnRequest) -> Asked:
-    operation = _operation(txn=request.txn)
+    operation = pb.Operation(txn=request.txn)
     if request.HasField("txn_text"):
         if request.HasField("txn"):
-            raise convert.invalid("txn_text", "excludes txn")
+            raise messages.invalid("txn_text", "excludes txn")
         operation.txn.CopyFrom(_plain_txn(request.txn_text))
     elif not request.HasField("txn"):
-        raise convert.invalid("txn", "is required: txn, or txn_text")
+        raise messages.invalid("txn", "is required: txn, or txn_text")
     return _named(request.namespace or DEFAULT_NAMESPACE, operation, request)
 
 
@@ -194,9 +180,9 @@ def _plain_step(step: pb.TxnOperationText, plain: pb.TxnOperation, field: str) -
         getattr(plain, kind).CopyFrom(getattr(step, kind))
     if step.HasField("value_text"):
         if kind not in {None, "put"}:
-            raise convert.invalid(f"{field}.value_text", f"is for a put, this is a {kind}")
+            raise messages.invalid(f"{field}.value_text", f"is for a put, this is a {kind}")
         if plain.put.value:
-            raise convert.invalid(f"{field}.value_text", "excludes put.value")
+            raise messages.invalid(f"{field}.value_text", "excludes put.value")
         plain.put.value = step.value_text.encode()
         plain.put.SetInParent()
 
@@ -204,7 +190,7 @@ def _plain_step(step: pb.TxnOperationText, plain: pb.TxnOperation, field: str) -
 def _text_key(part: Any, field: str) -> bytes:
     name = part.WhichOneof("name")
     if name is None:
-        raise convert.invalid(f"{field}.key", "is required: key, or key_text")
+        raise messages.invalid(f"{field}.key", "is required: key, or key_text")
     key: bytes = part.key if name == "key" else part.key_text.encode()
     return key
 
@@ -238,7 +224,7 @@ def _too_large(operation: pb.Operation) -> HoldfastError:
         field, size, most = "key", len(operation.key), limits.KEY_BYTES_MAX
     elif kind in {"put", "compare_and_set"}:
         field, size, most = f"{kind}.value", len(part.value), limits.VALUE_BYTES_MAX
-    return convert.invalid(field, f"may have {most} bytes, this one has {size}")
+    return messages.invalid(field, f"may have {most} bytes, this one has {size}")
 
 
 def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
@@ -255,12 +241,7 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
         if not (asks or (kind == "put" and (part.if_absent or part.if_present))):
             return None
     why = f"the gRPC client repeats this {kind} by itself, and an earlier attempt may have taken effect"
-    return convert.invalid("request_id", f"is needed: {why}").under(Outcome.UNKNOWN)
-
-
-def refuses_repeats(request: Any) -> bool:
-    """Whether the node would refuse this write when a gRPC client repeats it by itself."""
-    return not request.HasField("request_id") and repeat_problem(asked(request).operation) is not None
+    return messages.invalid("request_id", f"is needed: {why}").under(Outcome.UNKNOWN)
 
 
 def as_given(problem: HoldfastError, request: Any) -> HoldfastError:

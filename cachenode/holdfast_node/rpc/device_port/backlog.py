@@ -14,13 +14,12 @@ from typing import Final
 
 from holdfast.errors import HoldfastError
 
+from holdfast_node import limits
 from holdfast_node.requests.admission import BATCH_MAX, ReturnTimes
 
 WINDOW: Final = 2 * BATCH_MAX
 """Calls that wait in the node: its next batch is always there."""
 WAITING_MAX, WAITING_BYTES_MAX = 25_000, 64 << 20
-PATIENCE: Final = 0.75
-"""The share of its timeout that a call may wait here."""
 FIRST_CALL_S: Final = 0.002
 PACE_CALLS, PACES = 256, 32
 """The pace is measured over 256 calls, and the last 32 measurements are kept."""
@@ -42,14 +41,14 @@ class Backlog:
         if self._in_node < WINDOW:
             self._in_node += 1
             return
-        room = min(WAITING_MAX, PATIENCE * timeout_s / min(self._paces))
+        room = min(WAITING_MAX, limits.WAIT_SHARE * timeout_s / min(self._paces))
         if len(self._waiting) >= room or self._waiting_bytes + size_bytes > WAITING_BYTES_MAX:
             raise self._refusal()
         turn = asyncio.get_running_loop().create_future()
         self._waiting[turn] = None
         self._waiting_bytes += size_bytes
         try:
-            async with asyncio.timeout(PATIENCE * timeout_s):
+            async with asyncio.timeout(limits.WAIT_SHARE * timeout_s):
                 await turn
         except (TimeoutError, asyncio.CancelledError) as problem:
             self._waiting.pop(turn, None)

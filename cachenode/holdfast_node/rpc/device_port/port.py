@@ -18,6 +18,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_node import limits
 from holdfast_node.network import grpc_port
+from holdfast_node.network.grpc_calls import CODES
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.device_port.backlog import Backlog
@@ -26,7 +27,6 @@ from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 
 FROZEN_S: Final = 10.0
 _DEVICES: Final = "/holdfast.v1.Devices/"
-_CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 _TIMEOUT_S_DEFAULT, _TIMEOUT_S_MAX = 120.0, limits.TIMEOUT_MS_MAX / 1000
 
 
@@ -110,14 +110,15 @@ class Port(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in the 
             if not end.code:
                 return end.response if end.HasField("response") else None
             pairs = tuple((k, v if k.endswith("-bin") else v.decode()) for k, v in end.trailers.items())
-            status = _CODES[end.code], end.details, pairs
+            status = CODES[end.code], end.details, pairs
         except HoldfastError as busy:
             self._link.frame().refused += 1
-            status = errors.code_of(busy), errors.message_of(busy), errors.trailers(busy)
+            refusal = errors.status_of(busy)
+            status = CODES[refusal.code], refusal.message, refusal.trailers
         try:
             return await context.abort(*status)  # type: ignore[no-any-return]  # it always raises
         finally:
-            del context  # see rpc/handlers.py
+            del context  # see network/grpc_calls.py
 
     async def _answered(self, method: str, request: bytes, context: Any) -> NodeFrame.Answer:
         """The last answer. Writes those before it. Raises BUSY."""

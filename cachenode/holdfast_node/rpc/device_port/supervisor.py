@@ -16,11 +16,12 @@ from typing import Final
 from holdfast.errors import Reason
 
 from holdfast_node.config import Config, split_address
-from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import PortInUseError, bind
-from holdfast_node.rpc.device_port.calls import Handlers, RelayedCall
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Methods
+from holdfast_node.rpc.device_port.calls import RelayedCall
 from holdfast_node.rpc.device_port.link import Link
 from holdfast_node.v1.device_port_pb2 import NodeFrame, PortFrame
 
@@ -42,11 +43,11 @@ def _spawn(stdin: socket.socket) -> int:
 class _Process:
     """One life of the process."""
 
-    def __init__(self, handlers: Handlers, traffic: Traffic) -> None:
+    def __init__(self, context: NodeContext, methods: Methods) -> None:
         self.link = Link(NodeFrame, self._received)
         self.is_listening = False
         self.problem = ""
-        self._handlers, self._traffic = handlers, traffic
+        self._context, self._methods = context, methods
         self._calls: dict[int, RelayedCall] = {}
 
     @contextlib.asynccontextmanager
@@ -79,23 +80,23 @@ class _Process:
         self.is_listening |= frame.listening
         self.problem = self.problem or frame.problem
         for call in frame.calls:
-            calls[call.id] = relayed = RelayedCall(call, self.link, self._handlers)
+            calls[call.id] = relayed = RelayedCall(call, self.link, self._context, self._methods)
             relayed.task.add_done_callback(partial(calls.pop, call.id))
         for number in filter(calls.__contains__, frame.written):
             calls[number].on_written()
         for number in filter(calls.__contains__, frame.cancelled):
             calls[number].task.cancel()
         if frame.refused:
-            self._traffic.failed(Reason.BUSY, frame.refused)
+            self._context.traffic.failed(Reason.BUSY, frame.refused)
 
 
 class DevicePort:
     """With TLS it takes no plaintext in any mode."""
 
     def __init__(
-        self, config: Config, tls: NodeCertificates | None, handlers: Handlers, traffic: Traffic
+        self, config: Config, tls: NodeCertificates | None, context: NodeContext, methods: Methods
     ) -> None:
-        self._config, self._tls, self._handlers, self._traffic = config, tls, handlers, traffic
+        self._config, self._tls, self._context, self._methods = config, tls, context, methods
         self._has_opened: asyncio.Future[None] = asyncio.Future()
         self._problem = ""
 
@@ -120,7 +121,7 @@ class DevicePort:
     async def _keep_running(self) -> None:
         pause_s = RESTART_S_MIN
         while True:
-            process = _Process(self._handlers, self._traffic)
+            process = _Process(self._context, self._methods)
             try:
                 async with process.running():
                     self._problem = await self._watch(process)

@@ -8,7 +8,6 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-import grpc
 from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2 as pb
 
@@ -19,11 +18,12 @@ from holdfast_node.access.table import NAMESPACE, ROLE, TOKEN, USER, Rows
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.access_sync import AccessSync
 from holdfast_node.placement.commands import ChangeAccess
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc.placement.leader import Handler, LeaderCalls, Leading
+from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
-SERVICE = "holdfast.v1.Access"
 SPREAD_S = 1.0
 _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "EnableAccess": Change.enable,
@@ -74,24 +74,21 @@ class AccessWriter:
 class AccessService:
     """Handlers of Access."""
 
-    def __init__(self, served: NodeContext, writer: AccessWriter) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, writer: AccessWriter) -> None:
+        self._context = context
         self._writer = writer
 
-    def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
-        """What to register with the server."""
-        acts: dict[str, Handler] = {name: partial(self._change, name) for name in _CHANGES}
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        acts: dict[str, Act] = {name: partial(self._change, name) for name in _CHANGES}
         acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
-        methods = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
-        methods["WhoAmI"] = grpc.unary_unary_rpc_method_handler(
-            self._who_am_i, pb.WhoAmIRequest.FromString, pb.WhoAmIResponse.SerializeToString
-        )
-        return grpc.method_handlers_generic_handler(SERVICE, methods)
+        handlers = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        return methods_of(pb, "Access", handlers | {"WhoAmI": self._who_am_i})
 
-    async def _who_am_i(self, _: Any, context: Any) -> Any:
-        caller = self._served.caller(context)
+    async def _who_am_i(self, _: Any, call: Call) -> Any:
+        caller = call.caller
         return pb.WhoAmIResponse(
-            enabled=self._served.gate.enabled,
+            enabled=self._context.gate.enabled,
             user="" if caller.name == ANONYMOUS else caller.name,
             token_id=caller.claim.token_id,
             rights=[
@@ -116,7 +113,7 @@ class AccessService:
             fields = _CHANGES[name](change, request)
             if name == "EnableAccess":
                 self._writer.check_nodes(need_tls=True)
-            change.check(by_token=bool(self._served.caller(leading.context).claim.token_id))
+            change.check(by_token=bool(leading.call.caller.claim.token_id))
             version = await self._writer.commit(leading, change.rows)
         behind = await self._writer.sync.spread(version, SPREAD_S)
         done = pb.AccessChange(changed=bool(change.rows), nodes_behind=behind)

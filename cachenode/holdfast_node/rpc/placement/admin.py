@@ -8,13 +8,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-import grpc
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
-from holdfast_node.node.forwarder import was_forwarded
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
@@ -27,10 +25,12 @@ from holdfast_node.placement.policies.node_choice import new_namespace
 from holdfast_node.placement.policies.planner import propose
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.placement.stored import labels_of
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc import convert
+from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
-from holdfast_node.rpc.placement.leader import Handler, LeaderCalls, Leading
+from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
 REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
@@ -43,14 +43,14 @@ BY_ADMIN = "requested by an administrator"
 class PlacementAdmin:
     """Handlers of these methods."""
 
-    def __init__(self, served: NodeContext, core: NodeCore, leader: LeaderCalls) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls) -> None:
+        self._context = context
         self._core = core
         self._leader = leader
 
-    def handlers(self) -> dict[str, grpc.RpcMethodHandler[Any, Any]]:
+    def handlers(self) -> dict[str, Handler]:
         """The handlers by method name."""
-        acts: dict[str, Handler] = {
+        acts: dict[str, Act] = {
             "SplitShard": self._informed(self._reshape),
             "MergeShards": self._informed(self._reshape),
             "MoveShard": self._informed(self._reshape),
@@ -71,13 +71,13 @@ class PlacementAdmin:
         }
         return {name: self._leader.handler(name, act) for name, act in acts.items()}
 
-    def _informed(self, act: Handler) -> Handler:
+    def _informed(self, act: Act) -> Act:
         """Waits briefly for the first reports of a new cluster or shard. Without them, nodes look dead."""
 
         async def informed(leading: Leading, request: Any) -> Any:
-            served = self._served
+            context = self._context
             for _ in range(REPORT_WAITS):
-                alive = (n for n in leading.state.members() if n == served.node or served.is_connected(n))
+                alive = (n for n in leading.state.members() if n == context.node or context.is_connected(n))
                 try:
                     if all(leading.loads.node(node).is_up for node in alive):
                         return await act(leading, request)
@@ -85,9 +85,9 @@ class PlacementAdmin:
                     if not refused.field:  # of the placement group itself
                         raise
                 await asyncio.sleep(REPORT_WAIT_S)
-                if (later := await self._leader.confirmed()) is None:
+                if (later := await self._leader.confirmed(leading.call)) is None:
                     raise self._leader.not_leading()
-                leading = later._replace(context=leading.context)
+                leading = later
             return await act(leading, request)
 
         return informed
@@ -113,7 +113,7 @@ class PlacementAdmin:
 
     async def _list_plans(self, leading: Leading, request: Any) -> Any:
         if request.limit > PLANS_MAX:
-            raise convert.invalid("limit", f"may be {PLANS_MAX}, is {request.limit}")
+            raise messages.invalid("limit", f"may be {PLANS_MAX}, is {request.limit}")
         state = leading.state
         plans = sorted(state.plans.values(), key=lambda plan: -plan.id)
         if request.ended:
@@ -124,7 +124,7 @@ class PlacementAdmin:
     async def _get_plan(self, leading: Leading, request: Any) -> Any:
         plan = leading.state.plan(request.id)
         if plan is None:
-            raise convert.invalid(
+            raise messages.invalid(
                 "id", f"{request.id} is not the id of a plan; `holdfast op list` shows all plans"
             )
         return pb.GetPlanResponse(plan=self._plan(leading, plan))
@@ -141,21 +141,19 @@ class PlacementAdmin:
 
     # ---- nodes -----------------------------------------------------------------------------------------
 
-    async def kept_nodes(self, request: Any, context: Any) -> dict[int, pb.Node]:
+    async def kept_nodes(self, request: Any, call: Call) -> dict[int, pb.Node]:
         """What the placement group stores about every node, by id. Empty if its leader cannot be reached."""
-        is_forwarded = was_forwarded(context.invocation_metadata())
+
+        async def kept(leading: Leading, _: Any) -> pb.ListNodesResponse:
+            return pb.ListNodesResponse(
+                nodes=[node_message(leading, number) for number in leading.state.nodes]
+            )
+
         try:
             async with asyncio.timeout(LIST_TIMEOUT_S):  # for all attempts together
-                leading = await self._leader.confirmed()
-                if leading is not None:
-                    return {number: node_message(leading, number) for number in leading.state.nodes}
-                if is_forwarded:
-                    raise self._leader.not_leading()
-                answer = await self._leader.forward(
-                    "ListNodes", request, pb.ListNodesResponse, LIST_TIMEOUT_S
-                )
+                answer = await self._leader.at_leader("ListNodes", kept, request, call, waits=False)
         except (HoldfastError, TimeoutError) as problem:
-            if is_forwarded and isinstance(problem, HoldfastError):
+            if call.is_forwarded and isinstance(problem, HoldfastError):
                 raise  # the first node asks another member
             return {}
         return {node.id: node for node in answer.nodes if node.weight or node.incarnation or node.expected}
@@ -172,7 +170,7 @@ class PlacementAdmin:
         news = leading.controller.metadata()
         state = leading.state
         return pb.JoinClusterResponse(
-            cluster_id=self._served.cluster_id,
+            cluster_id=self._context.cluster_id,
             node=answer.node.id,
             nodes=(pb.Node(**placement_convert.node_fields(node)) for node in state.members().values()),
             map=map_message(news.map),
@@ -190,20 +188,20 @@ class PlacementAdmin:
         if request.program_level < state.level:
             raise error(Reason.INVALID, too_old(request.program_level, state.level), field="program_level")
         if request.peer_port > PORT_MAX:
-            raise convert.invalid("peer_port", f"may be {PORT_MAX}, is {request.peer_port}")
+            raise messages.invalid("peer_port", f"may be {PORT_MAX}, is {request.peer_port}")
         if request.peer_port and not state.level:
-            raise convert.invalid(
+            raise messages.invalid(
                 "peer_port",
                 "needs feature level 1: leave it out, or run `holdfast cluster upgrade --finalize`",
             )
-        there, served = state.at_address(request.address), self._served
+        there, context = state.at_address(request.address), self._context
         if there is None or there.incarnation == request.incarnation:
             return
         returns = any(node.incarnation == request.incarnation for node in state.nodes.values())
-        is_up = there.id == served.node or served.is_connected(there.id)
+        is_up = there.id == context.node or context.is_connected(there.id)
         # The other node gets this one's old address until it reports its own. So it must be up elsewhere:
         # a new node at that address would otherwise replace it.
-        if returns and not (is_up and served.address_of(there.id) != request.address):
+        if returns and not (is_up and context.address_of(there.id) != request.address):
             raise placement_convert.refusal(address_taken(request.address, there.id))
 
     async def _add_node(self, leading: Leading, request: Any) -> Any:
@@ -245,7 +243,7 @@ class PlacementAdmin:
 
     async def _list_namespaces(self, leading: Leading, _: Any) -> Any:
         state = leading.state
-        grants = self._served.caller(leading.context).grants("Placement/ListNamespaces")
+        grants = leading.call.caller.grants("Placement/ListNamespaces")
         return pb.ListNamespacesResponse(
             namespaces=[
                 placement_convert.namespace_message(space, state.row(name), leading.loads.shards)
@@ -289,7 +287,7 @@ class PlacementAdmin:
 
     async def _delete_namespace(self, leading: Leading, request: Any) -> Any:
         if request.confirm != request.name:
-            raise convert.invalid(
+            raise messages.invalid(
                 "confirm", "must repeat the name of the namespace: all of its keys are deleted"
             )
         _check_not_restoring(leading, request.name)

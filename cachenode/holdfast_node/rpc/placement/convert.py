@@ -34,7 +34,7 @@ from holdfast_node.placement.plan import Plan, Shape
 from holdfast_node.placement.plans import as_plan
 from holdfast_node.placement.policies.projection import Proposal
 from holdfast_node.placement.policies.reported_loads import ShardLoad
-from holdfast_node.rpc import convert
+from holdfast_node.requests import messages
 
 CORDON_MS_MAX = 30 * 24 * 3600 * 1000
 LIMITS = tuple(PLANNING_BOUNDS)
@@ -55,7 +55,7 @@ def take_text(request: Any) -> None:
             request.key = request.key_text.encode()
     elif isinstance(request, pb.CreateNamespaceRequest) and request.cuts_text:
         if request.cuts:
-            raise convert.invalid("cuts_text", "excludes cuts")
+            raise messages.invalid("cuts_text", "excludes cuts")
         request.cuts.extend(cut.encode() for cut in request.cuts_text)
         del request.cuts_text[:]
 
@@ -69,7 +69,7 @@ def shape_asked(
     elif isinstance(request, pb.MergeShardsRequest):
         shape = desk.merge(request.group, request.other)
     elif request.nodes and (request.from_node or request.to_node):
-        raise convert.invalid(
+        raise messages.invalid(
             "nodes", "excludes from_node and to_node: name the target nodes in one of the two ways"
         )
     elif request.nodes:
@@ -77,7 +77,7 @@ def shape_asked(
     elif request.from_node and request.to_node:
         shape = desk.move_one(request.group, request.from_node, request.to_node)
     else:
-        raise convert.invalid("nodes", "is required, or from_node and to_node")
+        raise messages.invalid("nodes", "is required, or from_node and to_node")
     if isinstance(shape, Refusal):
         raise refusal(shape)
     return shape
@@ -93,7 +93,7 @@ def _split_asked(desk: AdminPlanner, request: pb.SplitShardRequest) -> Shape | R
         return desk.split_by_load(request.group)
     if where == "middle" and request.middle:
         return desk.split_middle(request.group)
-    raise convert.invalid("where", "is required: a key, a place, middle or by_load")
+    raise messages.invalid("where", "is required: a key, a place, middle or by_load")
 
 
 def plan_message(content: Content, plan: Plan, progress: str = "") -> pb.Plan:
@@ -167,7 +167,7 @@ def address_of(request: pb.AddNodeRequest | pb.JoinClusterRequest) -> str:
     try:
         check_grpc_address("address", request.address)
     except ConfigError as problem:
-        raise convert.invalid("address", problem.message) from None
+        raise messages.invalid("address", problem.message) from None
     return request.address
 
 
@@ -176,7 +176,7 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
     if not request.HasField("cordon_ms"):
         return None
     if request.cordon_ms > CORDON_MS_MAX:
-        raise convert.invalid("cordon_ms", f"may be {CORDON_MS_MAX}, is {request.cordon_ms}")
+        raise messages.invalid("cordon_ms", f"may be {CORDON_MS_MAX}, is {request.cordon_ms}")
     return now_ms + request.cordon_ms if request.cordon_ms else 0
 
 
@@ -186,7 +186,7 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
 def namespace_asked(message: pb.Namespace) -> Namespace:
     """The namespace that somebody asks for. Raises HoldfastError."""
     if len(message.unit_separator) > 1:
-        raise convert.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
+        raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
     usual = Namespace(message.name)
     return Namespace(
         message.name,
@@ -205,7 +205,7 @@ def eviction_asked(number: int, field: str) -> Eviction | None:
     try:
         return Eviction(number) if number else None
     except ValueError:
-        raise convert.invalid(field, f"is none this version knows: {number}") from None
+        raise messages.invalid(field, f"is none this version knows: {number}") from None
 
 
 def namespace_message(
@@ -246,7 +246,7 @@ def policies(numbers: Iterable[int], field: str) -> tuple[Policy, ...]:
         return tuple(Policy(number) for number in numbers)
     except ValueError:
         known = ", ".join(policy.name.lower() for policy in Policy)
-        raise convert.invalid(field, f"names an unknown policy; there are {known}") from None
+        raise messages.invalid(field, f"names an unknown policy; there are {known}") from None
 
 
 def limits_asked(message: pb.Planning) -> Planning:
@@ -258,9 +258,9 @@ def first_shards(request: pb.CreateNamespaceRequest) -> int:
     """How many shards a new namespace begins with. Raises HoldfastError."""
     count = request.shards or len(request.cuts) + 1
     if request.cuts and count != len(request.cuts) + 1:
-        raise convert.invalid(
+        raise messages.invalid(
             "shards", f"is {count}, but {len(request.cuts)} cuts make {len(request.cuts) + 1} shards"
         )
     if any(len(cut) > limits.KEY_BYTES_MAX for cut in request.cuts):
-        raise convert.invalid("cuts", f"may be {limits.KEY_BYTES_MAX} bytes each")
+        raise messages.invalid("cuts", f"may be {limits.KEY_BYTES_MAX} bytes each")
     return count

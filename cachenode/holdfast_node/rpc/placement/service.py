@@ -7,21 +7,25 @@ all replicas asks every node. admin.py contains the methods that the placement l
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+import math
+from collections.abc import Sequence
 from typing import Any, Protocol
 
-import grpc
+from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import map_message, shard_message
+from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_raft.status import GroupStatus, Role
 
 from holdfast_node import limits
-from holdfast_node.node.forwarder import Forwarder, was_forwarded
+from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc import convert
+from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -30,8 +34,14 @@ from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.shard.figures import ShardFigures
 
 HOT_KEYS_MAX = 1000
-SERVICE = "holdfast.v1.Placement"
 TRANSFER_MS_DEFAULT = 5000
+_ONCE = Policy(
+    waits_out_busy=False,
+    repeats_unknown=False,
+    no_quorum_patience_ms=0,
+    election_patience_ms=0,
+    silence_patience_ms=0,
+)
 
 _ROLES = {
     Role.FOLLOWER: pb.ReplicaStatus.ROLE_FOLLOWER,
@@ -53,93 +63,78 @@ class Cluster(Protocol):
 class PlacementService:
     """Handlers of Placement."""
 
-    def __init__(self, served: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
-        self._served = served
+    def __init__(self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
+        self._context = context
         self._cluster = cluster
         self._core = core
         self._forwarder = forwarder
-        leader = LeaderCalls(served, core, forwarder)
-        self._admin = PlacementAdmin(served, core, leader)
-        self._upgrade = UpgradeCalls(served, core, leader, cluster.nodes)
+        leader = LeaderCalls(context, core, forwarder)
+        self._admin = PlacementAdmin(context, core, leader)
+        self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._digests = DigestComputer()
         self._polled_digests = PolledDigests(self._digests)
 
-    def handler(self) -> grpc.GenericRpcHandler[Any, Any]:
-        """What to register with the server."""
-        rows: dict[str, tuple[Callable[[Any, Any], Any], Any]] = {
-            "GetMap": (self.get_map, pb.GetMapRequest),
-            "ListNodes": (self.list_nodes, pb.ListNodesRequest),
-            "ListReplicas": (self.list_replicas, pb.ListReplicasRequest),
-            "ListHotKeys": (self.list_hot_keys, pb.ListHotKeysRequest),
-            "TransferLeader": (self.transfer_leader, pb.TransferLeaderRequest),
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        own: dict[str, Handler] = {
+            "GetMap": self.get_map,
+            "WatchMap": self.watch_map,
+            "ListNodes": self.list_nodes,
+            "ListReplicas": self.list_replicas,
+            "ListHotKeys": self.list_hot_keys,
+            "TransferLeader": self.transfer_leader,
         }
-        methods = {
-            name: grpc.unary_unary_rpc_method_handler(
-                handle,
-                request_deserializer=request.FromString,
-                response_serializer=lambda message: message.SerializeToString(),
-            )
-            for name, (handle, request) in rows.items()
-        }
-        methods |= self._admin.handlers() | self._upgrade.handlers()
-        methods["WatchMap"] = grpc.unary_stream_rpc_method_handler(
-            self.watch_map,
-            request_deserializer=pb.WatchMapRequest.FromString,
-            response_serializer=lambda message: message.SerializeToString(),
-        )
-        return grpc.method_handlers_generic_handler(SERVICE, methods)
+        return methods_of(pb, "Placement", own | self._admin.handlers() | self._upgrade.handlers())
 
-    async def get_map(self, request: pb.GetMapRequest, context: Any) -> pb.GetMapResponse:
-        routing, caller = self._served.routing, self._served.caller(context)
+    async def get_map(self, request: pb.GetMapRequest, call: Call) -> pb.GetMapResponse:
+        routing, caller = self._context.routing, call.caller
         shards = caller.visible(routing.live_map())
         if request.namespace and request.namespace not in shards.namespaces():
             caller.enter(request.namespace)
             raise routing.unknown_namespace(request.namespace)
         return pb.GetMapResponse(
-            cluster_id=self._served.cluster_id,
+            cluster_id=self._context.cluster_id,
             map=map_message(shards, request.namespace),
             placement=shard_message(self._core.placement_entry()),
         )
 
-    async def list_hot_keys(self, _: pb.ListHotKeysRequest, context: Any) -> pb.ListHotKeysResponse:
-        served, found = self._served, []
-        grants = served.caller(context).grants("Placement/ListHotKeys")
-        for shard in served.routing.local_shards():
+    async def list_hot_keys(self, _: pb.ListHotKeysRequest, call: Call) -> pb.ListHotKeysResponse:
+        context, found = self._context, []
+        grants = call.caller.grants("Placement/ListHotKeys")
+        for shard in context.routing.local_shards():
             namespace, group = shard.entry.namespace, shard.entry.group
-            reads, writes = shard.hot_reads.rates(served.now()), shard.hot_writes.rates(served.now())
+            reads, writes = shard.hot_reads.rates(context.now()), shard.hot_writes.rates(context.now())
             for place in reads | writes:
-                key = place[served.key_offset(namespace) :]
+                key = place[context.key_offset(namespace) :]
                 shown = key if key.startswith(grants.to_keys(namespace).read) else b""
                 found.append(pb.HotKey(namespace=namespace, group=group, key=shown))
                 found[-1].reads_per_s, found[-1].writes_per_s = reads.get(place, 0), writes.get(place, 0)
         found.sort(key=lambda each: -each.reads_per_s - each.writes_per_s)
         return pb.ListHotKeysResponse(keys=found[:HOT_KEYS_MAX])
 
-    async def watch_map(
-        self, request: pb.WatchMapRequest, context: Any
-    ) -> AsyncIterator[pb.WatchMapResponse]:
+    async def watch_map(self, request: pb.WatchMapRequest, call: Call) -> None:
         """Sends the map now, and again whenever its epoch changes, or what the caller may see of it."""
         sent = None
         news = asyncio.Event()
-        caller = self._served.caller(context)
+        caller = call.caller
         self._core.metadata_listeners.add(news.set)
-        self._served.gate.listeners.add(news.set)
+        self._context.gate.listeners.add(news.set)
         try:
-            while not self._served.closing:
+            while not self._context.closing:
                 news.clear()
                 known, grants = self._core.routing.map, caller.grants("Placement/WatchMap")
                 if (view := (known.epoch, set(filter(grants.sees, known.namespaces())))) != sent:
                     sent = view
-                    shards = map_message(caller.visible(self._served.routing.live_map()), request.namespace)
-                    yield pb.WatchMapResponse(cluster_id=self._served.cluster_id, map=shards)
+                    shards = map_message(caller.visible(self._context.routing.live_map()), request.namespace)
+                    await call.send(pb.WatchMapResponse(cluster_id=self._context.cluster_id, map=shards))
                 await news.wait()
         finally:
             self._core.metadata_listeners.discard(news.set)
-            self._served.gate.listeners.discard(news.set)
+            self._context.gate.listeners.discard(news.set)
 
-    async def list_nodes(self, request: pb.ListNodesRequest, context: Any) -> pb.ListNodesResponse:
+    async def list_nodes(self, request: pb.ListNodesRequest, call: Call) -> pb.ListNodesResponse:
         """All nodes as this node sees them, with the data of the placement group if its leader answers."""
-        kept = await self._admin.kept_nodes(request, context)
+        kept = await self._admin.kept_nodes(request, call)
         views = {view.id: view for view in self._cluster.nodes()}
         for number, node in kept.items():
             if number in views:
@@ -147,15 +142,15 @@ class PlacementService:
                 node.MergeFrom(seen)
         nodes = {**{number: _node_message(view) for number, view in views.items()}, **kept}
         return pb.ListNodesResponse(
-            nodes=[nodes[number] for number in sorted(nodes)], warnings=self._served.gate.warnings()
+            nodes=[nodes[number] for number in sorted(nodes)], warnings=self._context.gate.warnings()
         )
 
-    async def list_replicas(self, request: pb.ListReplicasRequest, _: Any) -> pb.ListReplicasResponse:
+    async def list_replicas(self, request: pb.ListReplicasRequest, _: Call) -> pb.ListReplicasResponse:
         """The replicas on this node. Only digests take time; see digests.py."""
         groups = set(request.groups)
         shards = [
             (_replica_message(shard.figures()), shard)
-            for shard in self._served.routing.local_shards()
+            for shard in self._context.routing.local_shards()
             if not groups or shard.entry.group in groups
         ]
         placement = [
@@ -178,31 +173,30 @@ class PlacementService:
                 ]
             )
         return pb.ListReplicasResponse(
-            node=self._served.node,
+            node=self._context.node,
             replicas=[message for message, _ in shards],
             placement=[message for message, _ in placement],
         )
 
     async def transfer_leader(
-        self, request: pb.TransferLeaderRequest, context: Any
+        self, request: pb.TransferLeaderRequest, call: Call
     ) -> pb.TransferLeaderResponse:
         """Transfers a leadership. Only the leader can do that, so other nodes forward the call to it."""
         try:
             return await self._transfer(request)
         except HoldfastError as problem:
             leader = problem.leader or self._leader_in(problem.shards)
-            if not leader or was_forwarded(context.invocation_metadata()):
+            if not leader or call.is_forwarded:
                 raise
-        remaining = context.time_remaining()
-        timeout_s = (request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000
-        answer: pb.TransferLeaderResponse = await self._forwarder.call(
-            leader,
-            f"/{SERVICE}/TransferLeader",
-            request,
-            pb.TransferLeaderResponse.FromString,
-            timeout_s=timeout_s if remaining is None else min(timeout_s, remaining),
-            is_write=True,
-        )
+        headers = self._forwarder.forwarding(call.caller.vouched())
+        timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
+
+        async def send(address: str, left_s: float) -> Any:
+            return await self._forwarder.ask(
+                address, "TransferLeader", request, left_s, metadata=headers, is_write=True
+            )
+
+        answer: pb.TransferLeaderResponse = await call_any([leader], send, _ONCE, timeout_s, is_write=True)
         return answer
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
@@ -210,22 +204,22 @@ class PlacementService:
         for shard in shards:
             nodes = (shard.leader, *(replica.node for replica in shard.replicas))
             return next(
-                (address for node in nodes if node and (address := self._served.address_of(node))), ""
+                (address for node in nodes if node and (address := self._context.address_of(node))), ""
             )
         return ""
 
     async def _transfer(self, request: pb.TransferLeaderRequest) -> pb.TransferLeaderResponse:
         if request.group not in self._core.local_replicas.replicas:
-            known = self._served.routing.map.group(request.group)
+            known = self._context.routing.map.group(request.group)
             if request.group == self._core.addresses.placement_group:
                 address = next((r.address for r in self._core.placement_entry().replicas), "")
                 raise error(Reason.NOT_LEADER, "the placement group is not on this node", leader=address)
             if known is None:
-                raise convert.invalid("group", f"{request.group} is not a group of the shard map")
+                raise messages.invalid("group", f"{request.group} is not a group of the shard map")
             raise error(Reason.WRONG_SHARD, "the group has no replica on this node", shards=(known,))
         timeout_ms = request.timeout_ms or TRANSFER_MS_DEFAULT
         if timeout_ms > limits.TIMEOUT_MS_MAX:
-            raise convert.invalid("timeout_ms", f"may be {limits.TIMEOUT_MS_MAX}, is {timeout_ms}")
+            raise messages.invalid("timeout_ms", f"may be {limits.TIMEOUT_MS_MAX}, is {timeout_ms}")
         leader = await self._cluster.transfer(request.group, request.to_node or None, timeout_ms / 1000)
         return pb.TransferLeaderResponse(leader=leader)
 

@@ -13,7 +13,6 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-import grpc
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import placement_pb2 as pb
@@ -24,6 +23,7 @@ from holdfast_node.node_messages import StoreLevelOrder
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.commands import RaiseLevel
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
@@ -39,17 +39,17 @@ class UpgradeCalls:
 
     def __init__(
         self,
-        served: NodeContext,
+        context: NodeContext,
         core: NodeCore,
         leader: LeaderCalls,
         nodes: Callable[[], Sequence[NodeView]],
     ) -> None:
-        self._served = served
+        self._context = context
         self._core = core
         self._leader = leader
         self._nodes = nodes
 
-    def handlers(self) -> dict[str, grpc.RpcMethodHandler[Any, Any]]:
+    def handlers(self) -> dict[str, Handler]:
         """The handlers by method name."""
         return {
             "GetUpgrade": self._leader.handler("GetUpgrade", self._get, self._get_without_leader),
@@ -89,7 +89,7 @@ class UpgradeCalls:
             waits_for=_obstacles(nodes, target, full) if target > active else (),
             nodes=nodes,
             groups_behind=_groups_behind(leading) if leading is not None and active else (),
-            incarnation=self._served.incarnation,
+            incarnation=self._context.incarnation,
         )
 
     async def _finalize(self, leading: Leading, _: Any) -> pb.FinalizeUpgradeResponse:
@@ -114,13 +114,13 @@ class UpgradeCalls:
 
     async def _store_everywhere(self, leading: Leading, level: int, members: Sequence[int]) -> None:
         """Orders the nodes to store the level until all report it. Raises HoldfastError."""
-        deadline = self._served.now() + STORE_S
+        deadline = self._context.now() + STORE_S
         while True:
             last = leading.controller.last_reports
             missing = [node for node in members if node not in last or last[node].report.stored_level < level]
             if not missing:
                 return
-            if self._served.now() > deadline:
+            if self._context.now() > deadline:
                 raise error(
                     Reason.DEADLINE, f"nodes {ids(missing)} did not store level {level}: see their logs"
                 )

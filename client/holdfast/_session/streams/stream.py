@@ -107,9 +107,9 @@ class NodeStream(Link):
     def _has_frame(self) -> bool:
         """A full frame is sent while the window has room.
 
-        A smaller one is sent if no frame is in flight, or if only a few are and the last one was sent a moment
-        ago. So a program whose answers arrive one by one still sends frames of several operations, and a slow
-        answer delays the others only briefly.
+        A smaller one is sent if no frame is in flight, or if only a few are and the last one was sent a
+        moment ago. So a program whose answers arrive one by one still sends frames of several operations, and
+        a slow answer delays the others only briefly.
         """
         if not self._queues:
             return False

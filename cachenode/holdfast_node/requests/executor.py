@@ -1,0 +1,292 @@
+"""Runs a batch of operations on this node: rights, routing, memory, shard, reply.
+
+Every operation takes this way, whether it came in a frame of a stream or in a unary call. The operations are
+grouped by shard into one write and one read for each level. So all work except decoding and encoding is done
+once for each batch, not for each operation (docs/decisions/0005-raw-frames.md).
+
+Invariants:
+- Every operation is in exactly one reply, by the batch's deadline.
+- Rights are checked before anything is looked up, so a refusal is the same whether or not the key exists.
+- A read sees the writes on its key that precede it in its batch: it starts after they are applied.
+
+Callbacks on the node's loop thread, no asyncio. answers.py encodes the replies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.types import Level
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.op import GET, SCAN, Op
+from holdfast_node.requests import admission, messages
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.shard.answer_size import answer_bytes, answers_values, too_large
+from holdfast_node.shard.reads import Read
+from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.writes import Outcomes, Write, WriteDone
+
+_LEVELS = (None, *Level)
+
+How = tuple[Any, ...]
+"""Level, bound_ms and or_linearizable: a slice of an Op, which is the cheapest way to get them."""
+
+
+class Batch:
+    """What the operations of a batch share. The fields are those of holdfast.v1.StreamRequest.
+
+    Attributes:
+        deadline: monotonic seconds.
+        reply: receives the replies, possibly before `Executor.run` returns.
+    """
+
+    __slots__ = ("answered_below", "caller", "deadline", "namespace", "reply", "session", "tag", "token")
+
+    def __init__(
+        self,
+        caller: Caller,
+        namespace: str,
+        session: bytes,
+        reply: Callable[[Reply], None],
+        *,
+        deadline: float = 0.0,
+        token: bytes = b"",
+        answered_below: int = 0,
+        tag: int = 0,
+    ) -> None:
+        self.caller = caller
+        self.namespace = namespace
+        self.session = session
+        self.reply = reply
+        self.deadline = deadline
+        self.token = token
+        self.answered_below = answered_below
+        self.tag = tag
+
+    def refuse(self, ops: Sequence[Op], problem: HoldfastError) -> None:
+        """Replies to operations that have reached no shard."""
+        self.reply(Reply(self, None, ops, problem))
+
+    def refuse_sequences(self, sequences: Iterable[int], problem: HoldfastError) -> None:
+        """The same for operations that were not decoded."""
+        self.refuse([Op(sequence, 0, b"") for sequence in sequences], problem)
+
+
+class Reply:
+    """The reply of one shard to its part of a batch.
+
+    Attributes:
+        outcome: the results; or a read that is ready to be taken; or the error for all remaining operations.
+        owed: bytes reserved for values in the results of writes.
+        at: how many of `ops` have been encoded.
+    """
+
+    __slots__ = ("applied_index", "at", "batch", "ops", "outcome", "owed", "shard")
+
+    def __init__(
+        self,
+        batch: Any,
+        shard: Shard | None,
+        ops: Sequence[Op],
+        outcome: Outcomes | Read | HoldfastError,
+        applied_index: int = 0,
+        owed: int = 0,
+    ) -> None:
+        self.batch = batch  # of its owner's subclass of Batch
+        self.shard = shard
+        self.ops = ops
+        self.outcome = outcome
+        self.applied_index = applied_index
+        self.owed = owed
+        self.at = 0
+
+
+class _Part:
+    """The operations of a batch for one shard. `after`: reads that must wait for writes of the same batch."""
+
+    __slots__ = ("_keys", "_seen", "_spans", "after", "ops", "reads", "shard", "writes")
+
+    def __init__(self, shard: Shard) -> None:
+        self.shard = shard
+        self.writes: list[bytes] = []
+        self.ops: list[Op] = []
+        self.reads: dict[How, list[Op]] = {}
+        self.after: dict[How, list[Op]] = {}
+        self._seen = 0
+        self._keys: set[bytes] = set()
+        self._spans: list[KeyRange] = []
+
+    def read(self, op: Op) -> None:
+        """Adds a read."""
+        reads = self.after if self.ops and self._follows(op) else self.reads
+        how = op[10:13]
+        if how in reads:
+            reads[how].append(op)
+        else:
+            reads[how] = [op]
+
+    def _follows(self, op: Op) -> bool:
+        for write in self.ops[self._seen :]:
+            if write.range is not None:
+                self._spans.append(write.range)
+            else:
+                self._keys.update(write.keys())
+        self._seen = len(self.ops)
+        if op.kind == GET:
+            return op.key in self._keys or any(op.key in span for span in self._spans)
+        if op.many is not None:
+            return bool(self._spans) or not self._keys.isdisjoint(op.many.keys)
+        assert op.range is not None, "a scan has a range"
+        span = op.range
+        return any(key in span for key in self._keys) or any(
+            not span.intersect(other).is_empty() for other in self._spans
+        )
+
+
+class Executor:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+
+    def run(self, batch: Batch, data: Sequence[bytes], ops: Sequence[Op | DecodeError]) -> None:
+        """Starts the operations. data: their bytes, which go into the log as they are.
+
+        They must have been decoded with the present units of the namespace (`Routing.hashed_by`).
+        """
+        context, namespace = self._context, batch.namespace
+        sole = context.routing.sole(namespace)
+        only = None if sole is None else _Part(sole)
+        parts: dict[int, _Part] = {}
+        pairs: Iterable[tuple[bytes, Op | DecodeError]] = zip(data, ops, strict=True)
+        if context.gate.is_active:
+            try:
+                if not batch.caller.enter(namespace).permit_all(ops, context.key_offset(namespace)):
+                    pairs = self._permitted(batch, pairs)
+            except HoldfastError as problem:
+                batch.refuse_sequences(messages.sequences_of(data), problem)
+                return
+        for encoded, op in pairs:
+            if isinstance(op, DecodeError):
+                batch.refuse_sequences(messages.sequences_of((encoded,)), messages.refusal_of(op))
+                continue
+            part = only or self._part(parts, batch, op)
+            if part is None:
+                continue
+            if op[10]:  # a level: it reads
+                part.read(op)
+            else:
+                part.writes.append(encoded)
+                part.ops.append(op)
+        for part in parts.values() if only is None else (only,):
+            self._start(batch, part)
+
+    def check(self, caller: Caller, namespace: str, op: Op) -> None:
+        """Raises HoldfastError unless the caller has the right to the operation."""
+        if self._context.gate.is_active:
+            caller.check(namespace, op, self._context.key_offset(namespace))
+
+    def locate(self, namespace: str, op: Op) -> Shard | HoldfastError:
+        """The local shard that serves the operation, or the error with the map entries of its keys."""
+        routing = self._context.routing
+        if op.key:
+            return routing.locate(namespace, op.key)
+        return routing.locate_operation(namespace, op, whole=op.kind != SCAN)
+
+    def _permitted(
+        self, batch: Batch, pairs: Iterable[tuple[bytes, Op | DecodeError]]
+    ) -> Iterator[tuple[bytes, Op | DecodeError]]:
+        """Refuses the operations that the caller has no right to, and yields the others."""
+        for encoded, op in pairs:
+            if isinstance(op, Op):
+                try:
+                    self.check(batch.caller, batch.namespace, op)
+                except HoldfastError as problem:
+                    batch.refuse((op,), problem)
+                    continue
+            yield encoded, op
+
+    def _part(self, parts: dict[int, _Part], batch: Batch, op: Op) -> _Part | None:
+        """The part for the shard that serves the operation. None: the operation was refused."""
+        shard = self.locate(batch.namespace, op)
+        if isinstance(shard, HoldfastError):
+            batch.refuse((op,), shard)
+            return None
+        group = shard.entry.group
+        part = parts.get(group)
+        if part is None:
+            part = parts[group] = _Part(shard)
+        return part
+
+    def _start(self, batch: Batch, part: _Part) -> None:
+        owed = self._set_aside(batch, part) if any(map(answers_values, part.ops)) else 0
+        writes = self._write(batch, part, owed) if part.ops else None
+        for how, ops in part.after.items():
+            self._read(batch, part.shard, how, ops, writes)
+        for how, ops in part.reads.items():
+            self._read(batch, part.shard, how, ops, None)
+
+    def _set_aside(self, batch: Batch, part: _Part) -> int:
+        """Reserves memory for the values that writes will return, and refuses writes for which there is none.
+
+        Writes of a batch are applied in order. So after a write refused with BUSY, all later ones are refused
+        too.
+        """
+        shard, unsent = part.shard, self._context.unsent
+        owed = 0
+        ops: list[Op] = []
+        writes: list[bytes] = []
+        for at, (op, encoded) in enumerate(zip(part.ops, part.writes, strict=True)):
+            size = answer_bytes(shard.state, op) if answers_values(op) and shard.is_leader else 0
+            if size > limits.ANSWER_BYTES_MAX:
+                batch.refuse((op,), messages.invalid("txn", f"cannot be answered: {too_large(size)}"))
+                continue
+            if size and not unsent.set_aside_for(size):
+                message = f"the node holds {unsent.set_aside} bytes of results for other writers"
+                wait_ms = admission.retry_after_ms(self._context)
+                batch.refuse(part.ops[at:], error(Reason.BUSY, message, retry_after_ms=wait_ms))
+                break
+            owed += size
+            ops.append(op)
+            writes.append(encoded)
+        part.ops, part.writes = ops, writes
+        return owed
+
+    def _write(self, batch: Batch, part: _Part, owed: int) -> Write | None:
+        """Passes the writes to their shard. None: they were refused."""
+        shard, ops, author = part.shard, part.ops, ""
+
+        def reply(outcome: Outcomes | HoldfastError, applied_index: int) -> None:
+            batch.reply(Reply(batch, shard, ops, outcome, applied_index, owed))
+
+        done: WriteDone = reply
+        if self._context.gate.is_active:
+            skip = self._context.key_offset(batch.namespace)
+            try:
+                done, author = batch.caller.writing(batch.namespace, ops, skip, done)
+            except HoldfastError as problem:
+                done(problem, shard.group.applied_index)
+                return None
+        return shard.write(
+            batch.session, batch.answered_below, part.writes, ops, batch.deadline, done, author
+        )
+
+    def _read(self, batch: Batch, shard: Shard, how: How, ops: list[Op], after: Write | None) -> None:
+        def done(answer: Read | HoldfastError) -> None:
+            batch.reply(Reply(batch, shard, ops, answer))
+
+        level, bound_ms, or_linearizable = how
+        token = None
+        if level == Level.SESSION:
+            try:
+                token = messages.token_of(batch.token, self._context.cluster_id, self._context.incarnation)
+            except HoldfastError as problem:
+                batch.refuse(ops, problem)
+                return
+        shard.read(_LEVELS[level], bound_ms, or_linearizable, ops, token, batch.deadline, done, after, done)

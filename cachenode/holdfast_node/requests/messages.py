@@ -1,0 +1,174 @@
+"""Converts errors, tokens and results between protobuf and the node's own types.
+
+An argument `units` describes a hashed namespace, whose places are converted back to keys (holdfast/units.py).
+It is None for a namespace that is not hashed.
+
+Pure: no clock, network or files. Invariant: only HoldfastError is raised, for any input bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.token import BadTokenError, Token, TokenEntry, other_origin
+from holdfast.types import Outcome
+from holdfast.units import Units
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.results import OpResult
+
+_REASON_TEXT = {
+    Reason.CONDITION_FAILED: "the condition did not hold",
+    Reason.WRONG_TYPE: "the stored value is not what the operation needs",
+    Reason.TOO_LATE: "the write was past its not_after_ms when it was applied",
+    Reason.OUT_OF_SPACE: "the shard's budget is full and its namespace never evicts",
+}
+
+
+def invalid(field: str, message: str) -> HoldfastError:
+    """Refuses a field. `message` follows the field's name in the sentence."""
+    return error(Reason.INVALID, f"{field} {message}".lstrip(), field=field)
+
+
+def refusal_of(problem: DecodeError) -> HoldfastError:
+    """The error for an operation that the decoder has refused."""
+    return error(problem.reason, f"{problem.field} {problem.message}".lstrip(), field=problem.field)
+
+
+# ---- errors -----------------------------------------------------------------------
+
+
+def error_message(problem: HoldfastError) -> types.Error:
+    """The wire form of an error."""
+    return types.Error(
+        reason=types.Reason.ValueType(problem.reason),
+        outcome=types.Outcome.ValueType(problem.outcome or 0),
+        message=problem.message,
+        field=problem.field,
+        retry_after_ms=problem.retry_after_ms,
+        leader=problem.leader,
+        shards=[shard_message(shard) for shard in problem.shards],
+        applied_index=problem.applied_index,
+        oldest_revision=problem.oldest_revision,
+        revision=problem.revision,
+    )
+
+
+def error_of(result: OpResult) -> HoldfastError:
+    """The error in a result of the state machine."""
+    reason = Reason(result.error)
+    outcome = None if reason is Reason.PREVIOUS_NOT_KEPT else Outcome.REFUSED
+    message = result.message or _REASON_TEXT.get(reason, reason.name)
+    if reason is Reason.CONDITION_FAILED:
+        message += f" (present revision {result.revision})"
+    return error(
+        reason,
+        message,
+        outcome=outcome,
+        field=result.field,
+        retry_after_ms=result.retry_after_ms,
+        revision=result.revision,
+    )
+
+
+# ---- tokens -----------------------------------------------------------------------
+
+
+def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
+    """The token a client sent. Raises BAD_TOKEN."""
+    try:
+        found = types.Token.FromString(data)
+    except WireError:
+        raise _bad_token("the bytes are not a holdfast.v1.Token") from None
+    if other := other_origin(found.cluster_id, found.incarnation, cluster_id, incarnation):
+        raise _bad_token(f"it was made by {other}")
+    if len(found.entries) > limits.TOKEN_ENTRIES_MAX:
+        raise _bad_token(f"it has {len(found.entries)} entries, at most {limits.TOKEN_ENTRIES_MAX}")
+    try:
+        return Token(cluster_id, [TokenEntry(e.start, e.end, e.group, e.index) for e in found.entries])
+    except BadTokenError as problem:
+        raise _bad_token(str(problem)) from None
+
+
+def _bad_token(message: str) -> HoldfastError:
+    return error(Reason.BAD_TOKEN, f"the token cannot be used: {message}", field="token")
+
+
+# ---- operations -------------------------------------------------------------------
+
+
+def say_places(operation: pb.Operation, units: Units | None) -> None:
+    """Makes a unary scan or delete cover all places of a hashed namespace, unless it names some."""
+    if units is None:
+        return
+    if operation.HasField("scan"):
+        operation.scan.range.places.SetInParent()
+    elif operation.HasField("delete") and operation.delete.HasField("range"):
+        operation.delete.range.places.SetInParent()
+
+
+def sequences_of(operations: Iterable[bytes]) -> list[int]:
+    """The sequences of operations that are refused without decoding them; 0 where none can be read."""
+    found = []
+    for data in operations:
+        try:
+            found.append(pb.Operation.FromString(data).sequence)
+        except WireError:
+            found.append(0)
+    return found
+
+
+# ---- results ----------------------------------------------------------------------
+
+
+def add_result(results: Any, sequence: int, result: OpResult, units: Units | None = None) -> int:
+    """Appends a result to a repeated field of Result. Returns its approximate size in bytes."""
+    failed, revision, value, number, ttl_ms, deleted, more, page, txn, *_ = result
+    if failed:
+        problem = error_message(error_of(result))
+        results.add(sequence=sequence, error=problem, revision=revision)
+        return 128
+    if result.many is not None:
+        revisions, values, ttls, refused = result.many
+        errors = [error_message(error_of(row)) for row in refused]
+        results.add(
+            sequence=sequence,
+            many={"revisions": revisions, "values": values, "ttl_ms": ttls, "errors": errors},
+        )
+        return 16 * len(revisions) + sum(map(len, values)) + 128 * len(errors)
+    if page is None and txn is None:
+        # Puts, gets and similar operations. None and 0 take no bytes on the wire.
+        if number or deleted or more:
+            results.add(
+                sequence=sequence,
+                revision=revision,
+                value=value,
+                number=number,
+                ttl_ms=ttl_ms,
+                deleted=deleted,
+                more=more,
+                next=result.next,
+            )
+        else:
+            results.add(sequence=sequence, revision=revision, value=value, ttl_ms=ttl_ms)
+        return 24 if value is None else 24 + len(value)
+    added = results.add(sequence=sequence, revision=revision)
+    if page is not None:
+        add = added.page.items.add
+        for item in page.items:
+            key = item.key if units is None else units.key_at(item.key)
+            add(key=key, value=item.value, revision=item.revision, ttl_ms=item.ttl_ms)
+        added.page.next = page.next
+        added.page.SetInParent()
+    if txn is not None:
+        added.txn.succeeded = txn.succeeded
+        for step in txn.results:
+            add_result(added.txn.results, 0, step)
+    return int(added.ByteSize())

@@ -1,0 +1,127 @@
+"""The state of one operation in the gateway, and of the batch in which it travels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from holdfast._shared.retry import Attempts
+from holdfast.errors import HoldfastError
+from holdfast.shardmap import Shard as MapEntry
+from holdfast.units import Units
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node.cache.op import Op
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.executor import Batch
+
+
+class Asked(NamedTuple):
+    """What a unary call asks for.
+
+    Attributes:
+        operation: without sequence and not_after_ms, unless the caller has sent a request id.
+        session: of that request id; empty: there is none.
+        token: of a SESSION read, serialized.
+    """
+
+    namespace: str
+    operation: pb.Operation
+    session: bytes = b""
+    token: bytes = b""
+
+
+class Answered(NamedTuple):
+    """A success: the result, and what it shares with the others of its shard and batch."""
+
+    answers: pb.Answers
+    result: pb.Result
+
+
+class Request:
+    """One operation, through all its attempts.
+
+    Attributes:
+        data, op, units: the operation as it is sent, as it is decoded, and what it was decoded with.
+        batch: of the present attempt; None between attempts.
+        deadline: of the timer, a little after that of the call.
+        attempts, tried, hint, moved_to: what its failed attempts have taught.
+    """
+
+    __slots__ = (
+        "_expire",
+        "asked",
+        "attempts",
+        "batch",
+        "call",
+        "data",
+        "deadline",
+        "done",
+        "entry",
+        "hint",
+        "is_over",
+        "moved_to",
+        "op",
+        "restamps",
+        "size_bytes",
+        "tried",
+        "units",
+    )
+    data: bytes
+    op: Op
+    units: Units | None
+    entry: MapEntry
+    size_bytes: int
+    deadline: float
+
+    def __init__(
+        self,
+        asked: Asked,
+        call: Call,
+        done: Callable[[Answered | HoldfastError], None],
+        expire: Callable[[Request], None],
+    ) -> None:
+        self.asked = asked
+        self.call = call
+        self.done = done
+        self._expire = expire
+        self.is_over = False
+        self.batch: RequestBatch | None = None
+        self.attempts: Attempts | None = None
+        self.tried: tuple[str, ...] = ()  # addresses, in this round
+        self.hint = ""  # the address to ask next
+        self.moved_to: MapEntry | None = None  # the newer shard that a refusal named
+        self.restamps = 0
+
+    def late(self) -> None:
+        self._expire(self)
+
+
+class RequestBatch(Batch):
+    """Requests of one turn of the event loop that share caller, session and node.
+
+    Attributes:
+        requests: those without an answer, by sequence.
+        forwarded_for: the caller, as this node vouches for it.
+        is_started: its operations may have taken effect.
+    """
+
+    __slots__ = ("address", "forwarded_for", "is_started", "requests", "size_bytes")
+
+    def __init__(self, address: str, forwarded_for: str, *arguments: Any, **named: Any) -> None:
+        """The other arguments are those of Batch."""
+        super().__init__(*arguments, **named)
+        self.address = address
+        self.forwarded_for = forwarded_for
+        self.requests: dict[int, Request] = {}
+        self.size_bytes = 0
+        self.is_started = False
+
+    def start(self) -> list[Request]:
+        """Returns the requests to carry out now. The latest of their deadlines becomes that of the batch."""
+        self.is_started = True
+        live = [request for request in self.requests.values() if not request.is_over]
+        if len(live) < len(self.requests):
+            self.requests = {request.op.sequence: request for request in live}
+        self.deadline = max([request.call.deadline for request in live], default=0.0)
+        return live

@@ -1,0 +1,39 @@
+"""The standard health service, grpc.health.v1, for probes and for clients that check before they call.
+
+The servicer of grpcio reports SERVING before the first check and never removes a name. Here, for a removed
+name, Check answers NOT_FOUND and Watch SERVICE_UNKNOWN, as the protocol requires.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc
+from grpc_health.v1 import health_pb2
+
+from holdfast_node.monitoring.health import HealthReporter
+from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.methods import Method, methods_of
+
+_Response = health_pb2.HealthCheckResponse
+_STATUSES = {True: _Response.SERVING, False: _Response.NOT_SERVING, None: _Response.SERVICE_UNKNOWN}
+
+
+def methods(health: HealthReporter) -> list[Method]:
+    """What the ports serve."""
+
+    async def check(request: Any, _: Call) -> Any:
+        if request.service not in health.statuses:
+            raise StatusError(grpc.StatusCode.NOT_FOUND.value[0], f"no service {request.service!r:.200} here")
+        return _Response(status=_STATUSES[health.statuses[request.service]])
+
+    async def watch(request: Any, call: Call) -> None:
+        sent = None
+        while True:
+            changed, status = health.changed, _STATUSES[health.statuses.get(request.service)]
+            if status != sent:
+                await call.send(_Response(status=status))
+                sent = status
+            await changed.wait()
+
+    return methods_of(health_pb2, "Health", {"Check": check, "Watch": watch})
