@@ -24,7 +24,7 @@ from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.state import State
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.rpc import convert
+from holdfast_node.requests import messages
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -78,7 +78,7 @@ class Cluster:
                 result = result._replace(page=page._replace(next=shard.entry.range.end))
         found: list[wire.Result] = []
         holder = wire.StreamResponse().answers.add()
-        convert.add_result(holder.results, 1, result, shard.entry.units)
+        messages.add_result(holder.results, 1, result, shard.entry.units)
         found += holder.results
         if found[0].HasField("error"):
             raise error(Reason(found[0].error.reason), found[0].error.message)

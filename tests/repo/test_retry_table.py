@@ -14,7 +14,6 @@ from tests.repo.sources import package_files, shown, syntax
 MAY_LIST = {
     "client/holdfast/_shared/retry.py": "the table",
     "client/holdfast/_session/router.py": "which failures make it forget a leader; it decides no retry",
-    "cachenode/holdfast_node/rpc/": "calls that a node forwards have rules of their own",
 }
 PASSING = {f"Reason.{reason.name}" for reason in Reason if may_pass(reason)}
 

@@ -6,6 +6,7 @@ call. Otherwise each refused call would wait for the garbage collector, and a fl
 
 from __future__ import annotations
 
+import asyncio
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -74,6 +75,6 @@ class GrpcCalls(grpc.GenericRpcHandler):  # type: ignore[type-arg]  # generic in
         )
         if method.gives_stream:
             call.stream = rpc
-        else:
-            rpc.add_done_callback(lambda _: call.end())
+        elif task := asyncio.current_task():  # it sends the response; a callback on `rpc` would be a cycle
+            task.add_done_callback(lambda _: call.end())
         return call

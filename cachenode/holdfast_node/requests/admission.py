@@ -55,10 +55,8 @@ BUSY_RETRY_MS_MAX: Final = 1000
 
 
 def refusal(context: NodeContext, size_bytes: int, operations: int, timeout_ms: int) -> HoldfastError | None:
-    """Why the node does not accept these operations now. The caller counts accepted ones in `traffic`."""
+    """Why the node has no room for these operations. The caller counts accepted ones in `traffic`."""
     traffic = context.traffic
-    if context.closing:
-        return error(Reason.STOPPED, "the node is shutting down")
     if not operations:
         return None
     # A timeout above the default does not raise the limit: a patient caller must not take the room of others.
@@ -72,6 +70,11 @@ def refusal(context: NodeContext, size_bytes: int, operations: int, timeout_ms: 
         return None
     message = f"the node holds {held} of unanswered requests"
     return error(Reason.BUSY, message, retry_after_ms=retry_after_ms(context))
+
+
+def stopped(context: NodeContext) -> HoldfastError | None:
+    """The refusal of a node that shuts down. It still forwards unary calls to other nodes."""
+    return error(Reason.STOPPED, "the node is shutting down") if context.closing else None
 
 
 def retry_after_ms(context: NodeContext) -> int:

@@ -88,7 +88,8 @@ class Answers:
                 del response.answers[-1]
                 if answered:
                     break
-                self._wait_for_memory(self._replies.popleft())
+                if not _put_last(reply):
+                    self._wait_for_memory(self._replies.popleft())
                 continue
             answered.append((reply.batch, reply.at - before))
             if reply.at == len(reply.ops):
@@ -225,6 +226,17 @@ class Answers:
                 reply.outcome = self._unsent.refusal()
                 self.add(reply)
         self._check_later(min((refuse_at for _, refuse_at in self._large), default=math.inf))
+
+
+def _put_last(reply: Reply) -> bool:
+    """Moves a large read behind the others of its batch, which may be small. False: none is left."""
+    last = len(reply.ops) - 1 - reply.large
+    if not isinstance(reply.outcome, Read) or reply.at >= last:
+        return False
+    ops = reply.outcome.ops  # the same list as `reply.ops`
+    ops[reply.at], ops[last] = ops[last], ops[reply.at]
+    reply.large += 1
+    return True
 
 
 def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alone: bool) -> Outcomes:

@@ -85,9 +85,10 @@ class Reply:
         outcome: the results; or a read that is ready to be taken; or the error for all remaining operations.
         owed: bytes reserved for values in the results of writes.
         at: how many of `ops` have been encoded.
+        large: how many at the end of `ops` are known to need memory for their results.
     """
 
-    __slots__ = ("applied_index", "at", "batch", "ops", "outcome", "owed", "shard")
+    __slots__ = ("applied_index", "at", "batch", "large", "ops", "outcome", "owed", "shard")
 
     def __init__(
         self,
@@ -104,7 +105,7 @@ class Reply:
         self.outcome = outcome
         self.applied_index = applied_index
         self.owed = owed
-        self.at = 0
+        self.at = self.large = 0
 
 
 class _Part:

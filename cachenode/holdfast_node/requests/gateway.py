@@ -253,7 +253,9 @@ class Gateway:
     def _run(self, batch: RequestBatch, requests: list[Request]) -> None:
         ops = [request.op for request in requests]
         units = self._context.routing.hashed_by(batch.namespace)
-        if any(request.units != units for request in requests):
+        if stopped := admission.stopped(self._context):
+            batch.refuse(ops, stopped)
+        elif any(request.units != units for request in requests):
             batch.refuse(ops, error(Reason.WRONG_SHARD, "the namespace was created again"))
         else:
             self._executor.run(batch, [request.data for request in requests], ops)
@@ -367,8 +369,6 @@ class Gateway:
         if request.is_over:
             return
         try:
-            if self._context.closing:
-                raise error(Reason.STOPPED, "the node is shutting down")
             if request.units != self._context.routing.hashed_by(request.asked.namespace):
                 self._decode(request)
             self._attempt(request)

@@ -154,6 +154,7 @@ class PeerLink(Link):
             self._window, self.target = 1, None
         for batch in self._take_waiting():
             self.push(batch)
+        self._close_if_unused()
 
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
         owner = self._owner

@@ -54,7 +54,7 @@ class Handlers:
             response = await self._authorized(name, method, request, call)
             return None if response is None else response.SerializeToString()
         except HoldfastError as problem:
-            status = errors.status_of(problem)
+            status = errors.status_of(problem.with_traceback(None))  # a frame may refer to its error
         except StatusError as problem:
             status = problem.with_traceback(None)
         except Exception:

@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 
-from holdfast_node.network.http import HttpServer, text
+from holdfast_node.monitoring.pages import text
+from holdfast_node.network.http import HttpServer
 
 from tests.fuzz.served import in_loop
 

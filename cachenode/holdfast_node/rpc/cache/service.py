@@ -83,6 +83,7 @@ class CacheService:
             await self._context.formed()
             answers, result = await self._gateway.ask(asked, call)
         except HoldfastError as problem:
+            problem.with_traceback(None)  # a frame that refers to it would wait for the garbage collector
             if is_write:
                 raise _status_of_write(unary.as_given(problem, request), asked, call) from None
             raise unary.as_given(problem, request) from None

@@ -141,6 +141,7 @@ class CacheStream:
         refusal = (
             convert.frame_problem(len(data), raw)
             or self._greet(raw)
+            or admission.stopped(context)
             or admission.refusal(context, len(data), len(raw.operations), raw.timeout_ms)
         )
         if refusal is not None:

@@ -91,8 +91,16 @@ class LeaderCalls:
         A node that does not answer may have carried out the call, so only calls that may be repeated are
         sent to the next node. waits: for an election; otherwise each node is asked once.
         """
-        if call.is_forwarded:
-            return await self._act(act, message, call)
+        controller = self._core.controller
+        if call.is_forwarded or (controller is not None and controller.leads):
+            try:
+                return await self._act(act, message, call)
+            except HoldfastError as problem:
+                if call.is_forwarded or problem.reason is not Reason.NOT_LEADER:
+                    raise
+        where = f"the placement group is on nodes {self._core.addresses.placement}"
+        if not self._addresses():
+            raise error(Reason.NO_QUORUM, f"no node is known that could answer; {where}")
         may_repeat, headers = name in _REPEATABLE, self._forwarder.forwarding(call.caller.vouched())
         own = self._context.address_of(self._core.node)
 
@@ -100,7 +108,7 @@ class LeaderCalls:
             if address == own:
                 return await self._act(act, message, call)
             if not await self._forwarder.lives(address):
-                raise error(Reason.STOPPED, f"the node at {address} does not answer")
+                raise error(Reason.STOPPED, f"the node at {address} does not answer; {where}")
             timeout_s = ATTEMPT_TIMEOUT_S if may_repeat else TIMEOUT_S
             return await self._forwarder.ask(
                 address, name, message, timeout_s, metadata=headers, is_write=name not in _READS
@@ -115,8 +123,8 @@ class LeaderCalls:
             election_patience_ms=patience_ms,
             silence_patience_ms=patience_ms,
         )
-        addresses, left_s = partial(self._addresses, own), call.deadline - self._context.now()
-        return await call_any(addresses, send, policy, left_s, is_write=name not in _READS)
+        left_s = call.deadline - self._context.now()
+        return await call_any(self._addresses, send, policy, left_s, is_write=name not in _READS)
 
     async def _act(self, act: Act, message: Any, call: Call) -> Any:
         leading = await self.confirmed(call)
@@ -168,11 +176,9 @@ class LeaderCalls:
         address = self._context.address_of(leader) if leader else ""
         return error(Reason.NOT_LEADER, "this node does not lead the placement group", leader=address)
 
-    def _addresses(self, own: str) -> list[str]:
+    def _addresses(self) -> list[str]:
         """The last known leader, then the other members of the placement group."""
         context = self._context
-        if self._core.controller is not None and self._core.controller.leads:
-            return [own]
         nodes = [node for node in (self._leader(), *self._core.addresses.placement) if node]
         # Unconnected nodes come last: if one of them does not answer a change, no other node is tried.
         nodes.sort(key=lambda node: node != context.node and not context.is_connected(node))

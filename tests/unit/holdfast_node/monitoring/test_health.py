@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
 
 import grpc
 import pytest
-from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_health.v1 import health_pb2
 from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast_node.monitoring.health import (
-    SERVICE_UNKNOWN,
     SERVICES,
     HealthReporter,
-    HealthService,
     NodeFacts,
     ReplicaFacts,
     assess,
@@ -23,6 +21,8 @@ from holdfast_node.monitoring.health import (
     serving,
     starting_pages,
 )
+from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.rpc import health_service
 
 NODE_NOT_SERVING = dict.fromkeys(("", *SERVICES), False)
 GOOD = NodeFacts((ReplicaFacts(2, True, ""), ReplicaFacts(3, True, "")), 0, False, False)
@@ -127,108 +127,82 @@ def test_a_page_is_json_with_the_problems() -> None:
 
 
 def test_only_changes_are_reported() -> None:
-    """The gRPC service receives each name once, and again when its status changes."""
-    told: list[tuple[str, int]] = []
+    """Watchers are woken when a status changes, and not by every report."""
     facts = [GOOD]
+    reporter = HealthReporter(lambda: facts[0])
+    reporter.report()
+    assert reporter.statuses == dict.fromkeys(("", *SERVICES, "shard/2", "shard/3"), True)
+    changed = reporter.changed
 
-    class Servicer:
-        async def set(self, service: str, status: int) -> None:
-            told.append((service, status))
+    reporter.report()
+    assert not changed.is_set()
 
-    async def main() -> None:
-        reporter = HealthReporter(Servicer(), lambda: facts[0], (2, 1))
-        await reporter.report()
-        await reporter.report()
-        facts[0] = GOOD._replace(replicas=(ReplicaFacts(2, True, ""), ReplicaFacts(3, False, "")))
-        await reporter.report()
-
-    asyncio.run(main())
-
-    whole = ("", *SERVICES)
-    assert told[: len(whole) + 2] == [*((name, 1) for name in whole), ("shard/2", 1), ("shard/3", 1)]
-    assert told[len(whole) + 2 :] == [*((name, 2) for name in whole), ("shard/3", 2)]
+    facts[0] = GOOD._replace(replicas=(ReplicaFacts(2, True, ""), ReplicaFacts(3, False, "")))
+    reporter.report()
+    assert changed.is_set()
+    assert reporter.statuses == {**NODE_NOT_SERVING, "shard/2": True, "shard/3": False}
 
 
-def test_a_removed_shard_is_unknown() -> None:
-    """After a split, merge or move, no probe may wait for it."""
-    told: list[tuple[str, int]] = []
-    facts = [GOOD]
+# ---- the gRPC service ------------------------------------------------------------------------------------
 
-    class Servicer:
-        async def set(self, service: str, status: int) -> None:
-            told.append((service, status))
-
-    async def main() -> None:
-        reporter = HealthReporter(Servicer(), lambda: facts[0], (2, 1))
-        await reporter.report()
-        facts[0] = GOOD._replace(replicas=(ReplicaFacts(3, True, ""),))
-        await reporter.report()
-        await reporter.report()
-
-    asyncio.run(main())
-
-    assert told[-2:] == [("shard/3", 1), ("shard/2", SERVICE_UNKNOWN)]
+SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 
 
-# ---- the gRPC service, over a real connection ------------------------------------------------------------
+class Service:
+    """The handlers of the health service, on a node whose replicas the test sets."""
 
+    def __init__(self) -> None:
+        self._facts = GOOD
+        self._reporter = HealthReporter(lambda: self._facts)
+        methods = health_service.methods(self._reporter)
+        self._handlers = {method.path.rpartition("/")[2]: method.serve for method in methods}
+        self.sent: asyncio.Queue[bytes] = asyncio.Queue()
 
-SERVING, NOT_SERVING = 1, 2
+    def report(self, *replicas: ReplicaFacts) -> None:
+        self._facts = GOOD._replace(replicas=replicas)
+        self._reporter.report()
 
+    async def ask(self, method: str, service: str) -> Any:
+        call = Call(None, 0.0)
+        call.stream = SimpleNamespace(write=self.sent.put)
+        return await self._handlers[method](health_pb2.HealthCheckRequest(service=service), call)
 
-@asynccontextmanager
-async def served() -> AsyncIterator[tuple[HealthService, health_pb2_grpc.HealthStub]]:
-    service, server = HealthService(), grpc.aio.server()
-    health_pb2_grpc.add_HealthServicer_to_server(service, server)
-    port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    try:
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-            yield service, health_pb2_grpc.HealthStub(channel)
-    finally:
-        await server.stop(None)
-
-
-async def check(stub: health_pb2_grpc.HealthStub, service: str) -> int:
-    return (await stub.Check(health_pb2.HealthCheckRequest(service=service), timeout=5)).status
+    def check(self, service: str) -> int:
+        return asyncio.run(self.ask("Check", service)).status
 
 
 def test_nothing_serves_before_the_first_report() -> None:
     """The first probe may come earlier."""
-
-    async def main() -> None:
-        async with served() as (_, stub):
-            assert await check(stub, "") == NOT_SERVING
-
-    asyncio.run(main())
+    assert Service().check("") == NOT_SERVING
 
 
-def test_a_service_that_has_ended_is_not_found() -> None:
-    """It looks like one that never existed, so the table does not grow."""
+def test_a_removed_shard_is_not_found() -> None:
+    """After a split, merge or move it looks like one that never existed, so no probe waits for it."""
+    service = Service()
+    service.report(*GOOD.replicas)
+    assert service.check("shard/2") == SERVING
 
-    async def main() -> None:
-        async with served() as (service, stub):
-            await service.set("shard/2", SERVING)
-            assert await check(stub, "shard/2") == SERVING
-            await service.set("shard/2", SERVICE_UNKNOWN)
-            with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await check(stub, "shard/2")
-            assert caught.value.code() is grpc.StatusCode.NOT_FOUND
+    service.report(ReplicaFacts(3, True, ""))
 
-    asyncio.run(main())
+    with pytest.raises(StatusError) as caught:
+        service.check("shard/2")
+    assert caught.value.code == grpc.StatusCode.NOT_FOUND.value[0]
+    assert service.check("shard/3") == SERVING
 
 
 def test_a_watch_receives_every_change_and_the_end() -> None:
     """It begins with the present status, even of a service that does not exist yet."""
 
-    async def main() -> None:
-        async with served() as (service, stub):
-            call = stub.Watch(health_pb2.HealthCheckRequest(service="shard/2"), timeout=5)
-            heard = [(await call.read()).status]
-            for status in (SERVING, NOT_SERVING, SERVICE_UNKNOWN):
-                await service.set("another", status)
-                await service.set("shard/2", status)
-                heard.append((await call.read()).status)
-            assert heard == [SERVICE_UNKNOWN, SERVING, NOT_SERVING, SERVICE_UNKNOWN]
+    async def main() -> list[int]:
+        service = Service()
+        watch = asyncio.create_task(service.ask("Watch", "shard/2"))
+        heard = [await service.sent.get()]
+        for replicas in ([ReplicaFacts(2, True, "")], [ReplicaFacts(2, False, "")], []):
+            service.report(*replicas)
+            heard.append(await service.sent.get())
+            service.report(*replicas, ReplicaFacts(9, True, ""))
+            await asyncio.sleep(0)  # the watch sees the change of another shard
+        watch.cancel()
+        return [health_pb2.HealthCheckResponse.FromString(data).status for data in heard]
 
-    asyncio.run(main())
+    assert asyncio.run(main()) == [SERVICE_UNKNOWN, SERVING, NOT_SERVING, SERVICE_UNKNOWN]

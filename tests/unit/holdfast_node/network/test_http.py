@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from holdfast_node.network.http import HEAD_BYTES_MAX, HttpServer, Page, text
+from holdfast_node.monitoring.pages import Page, text
+from holdfast_node.network.http import HEAD_BYTES_MAX, HttpServer
 from holdfast_node.network.listener import PortInUseError
 
 

@@ -9,15 +9,15 @@ from typing import Any
 
 import grpc
 import pytest
+from holdfast._shared.any_node import call_any
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.node.forwarder import Forwarder, was_forwarded
+from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.placement.service import _ONCE
 
 from tests.one_node import free_ports
-
-METHOD = "/holdfast.v1.Cache/Put"
 
 
 class Peer:
@@ -31,7 +31,7 @@ class Peer:
     async def put(self, _: pb.PutRequest, context: Any) -> pb.PutResponse:
         self.calls.append(context.invocation_metadata())
         if self.problem is not None:
-            await context.abort(errors.code_of(self.problem), "m", errors.trailers(self.problem))
+            await context.abort(errors.code_of(self.problem), "m", errors.status_of(self.problem).trailers)
         return pb.PutResponse(revision=7)
 
     @asynccontextmanager
@@ -64,9 +64,13 @@ def forwarding(peers: list[Peer], scenario: Callable[[Forwarder], Awaitable[Any]
 
 
 async def send(forwarder: Forwarder, address: str) -> Any:
-    return await forwarder.call(
-        address, METHOD, pb.PutRequest(), pb.PutResponse.FromString, timeout_s=10, is_write=True
-    )
+    """Forwards a write as TransferLeader is forwarded."""
+
+    async def attempt(to: str, left_s: float) -> Any:
+        headers = forwarder.forwarding("ann:1")
+        return await forwarder.ask(to, "Put", pb.PutRequest(), left_s, metadata=headers, is_write=True)
+
+    return await call_any([address], attempt, _ONCE, 30, is_write=True)
 
 
 def test_a_forwarded_call_is_marked() -> None:
@@ -76,9 +80,8 @@ def test_a_forwarded_call_is_marked() -> None:
     answer = forwarding([first, second], lambda f: send(f, first.address))
 
     assert answer.revision == 7
-    assert was_forwarded(first.calls[0])
-    assert not was_forwarded((("user-agent", "x"),))
-    assert not was_forwarded(None)
+    assert FORWARDED_KEY in dict(first.calls[0])
+    assert FORWARDED_KEY not in dict(Forwarder().metadata())
 
 
 def test_a_definite_not_leader_is_followed_once() -> None:

@@ -14,7 +14,8 @@ from holdfast_node import node_messages
 from holdfast_node.config import Config, from_mapping
 from holdfast_node.data_directory import LOCK, DataDirectory, DirectoryRefusedError
 from holdfast_node.node import joining
-from holdfast_node.node.joining import JoinRefusedError, settle
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.joining import JoinRefusedError
 
 from tests.unit.holdfast_node.rpc.joinable import Cluster
 
@@ -35,11 +36,14 @@ def with_cluster(cluster: Cluster, scenario: Callable[[], Awaitable[Any]]) -> An
     return asyncio.run(main())
 
 
-@pytest.fixture(autouse=True)
-def without_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Removes the pauses between attempts."""
-    monkeypatch.setattr(joining, "PAUSE_S", 0.0)
-    monkeypatch.setattr(joining, "ATTEMPTS", 3)
+async def settle(config: Config) -> tuple[Config, joining.Joined | None]:
+    return await joining.settle(config, Forwarder)
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shortens the wait for a node that does not answer."""
+    monkeypatch.setattr(joining, "PATIENCE_S", 0.1)
 
 
 def make_directory(folder: Path, incarnation: int, news: bytes | None = None) -> None:
@@ -105,6 +109,7 @@ def test_a_definite_refusal_is_not_retried(tmp_path: Path) -> None:
     assert len(cluster.asked) == 1
 
 
+@pytest.mark.usefixtures("impatient")
 def test_an_unreachable_cluster_is_named(tmp_path: Path) -> None:
     """The error comes after several attempts."""
     cluster = Cluster()
@@ -178,11 +183,9 @@ def test_a_directory_with_foreign_files_is_refused_before_an_id_is_assigned(tmp_
     assert cluster.asked == []
 
 
+@pytest.mark.usefixtures("impatient")
 def test_an_address_without_a_node_is_reported(tmp_path: Path) -> None:
     """The message contains the remedy."""
-    config = from_mapping(
-        {"join": "127.0.0.1:1", "data_dir": str(tmp_path), "address": "127.0.0.1:7404",
-         "http_address": "127.0.0.1:7504"}
-    )  # fmt: skip
+    config = config_of(Cluster(), tmp_path)
     with pytest.raises(JoinRefusedError, match=r"did not answer.*correct --join, or start that node first"):
         asyncio.run(settle(config))

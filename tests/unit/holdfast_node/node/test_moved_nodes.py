@@ -10,11 +10,11 @@ import pytest
 from holdfast.errors import Reason, error
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.config import Config, from_mapping
+from holdfast_node.node import moved_nodes
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node_messages import NodeMetadata
-from holdfast_node.rpc.placement import moved_nodes
 
 from tests.unit.holdfast_node.rpc.joinable import Cluster
 

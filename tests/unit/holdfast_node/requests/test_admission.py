@@ -2,13 +2,13 @@
 
 import asyncio
 
-from holdfast_node.requests.admission import BATCH_MAX, Admission
-from holdfast_node.rpc.devices import admission
+from holdfast_node.requests import admission
+from holdfast_node.requests.admission import BATCH_MAX, Queue
 
 
 def test_a_crowd_is_served_in_batches_or_told_when_to_return():
     """Each refused caller gets a later time, and cancelled ones hold up nobody."""
-    queue, working, sizes = Admission(lambda: 0.0), set(), []
+    queue, working, sizes = Queue(lambda: 0.0), set(), []
 
     async def call(number):
         leave = await queue.enter(120)
@@ -34,7 +34,7 @@ def test_a_lone_call_does_not_wait_for_another():
     """An operator's calls would otherwise add up their latencies while the node is busy."""
 
     async def both():
-        queue = Admission(lambda: 0.0)
+        queue = Queue(lambda: 0.0)
         await queue.enter(120)
         second = asyncio.create_task(queue.enter(120))
         await asyncio.sleep(0)
@@ -48,7 +48,7 @@ def test_a_stuck_shard_holds_up_only_one_batch(monkeypatch):
     monkeypatch.setattr(admission, "BATCH_S_MAX", 0.001)
 
     async def mixed():
-        queue = Admission(lambda: 0.0)
+        queue = Queue(lambda: 0.0)
         await asyncio.gather(*(queue.enter(120, group=1) for _ in range(BATCH_MAX)))
 
         async def call(group):

@@ -17,10 +17,11 @@ from holdfast_node.cache.op import Op
 from holdfast_node.cache.results import OpResult, TxnOutcome, found_value
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.requests.answers import Answers, Frame, Reply
+from holdfast_node.requests import answers as module
+from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Batch, Reply
 from holdfast_node.requests.unsent import Unsent
-from holdfast_node.rpc.stream import answers as module
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get
 
@@ -39,14 +40,16 @@ class Stream:
         served = NodeContext(
             "c", 1, Routing(ShardMap(1, [])), Traffic(), clock.monotonic, clock.wall_ms, lambda _: ""
         )
-        self.answers = Answers(served, self._wake, unsent)
+        served.unsent = unsent
+        self.answers = Answers(served, self._wake)
+        self.batch = Batch(None, "default", b"", self.answers.add)
 
     def _wake(self) -> None:
         self.woken += 1
         self.wakes.set()
 
     def read(self, *keys: bytes) -> None:
-        frame, ops = Frame(0, len(keys), 0.0), [get(key) for key in keys]
+        frame, ops = self.batch, [get(key) for key in keys]
 
         def told(outcome: Any) -> None:
             self.answers.add(Reply(frame, self.replica.shard, ops, outcome))
@@ -54,16 +57,16 @@ class Stream:
         self.replica.shard.read(Level.ANY, 0, False, ops, None, self.replica.clock.now + 5, told, ready=told)
 
     def wrote(self, op: Op, result: OpResult) -> None:
-        self.answers.add(Reply(Frame(0, 1, 0.0), self.replica.shard, [op], [result], 1, 1))
+        self.answers.add(Reply(self.batch, self.replica.shard, [op], [result], 1, 1))
 
     def sends(self) -> list[pb.Result] | None:
         """The results of the next response, which is not sent yet. None: there is none."""
-        data, _ = self.answers.next_response()
-        if data is None:
+        self.answers.release()
+        response, answered, _ = self.answers.take()
+        if not answered:
             return None
-        return [
-            result for answers in pb.StreamResponse.FromString(data).answers for result in answers.results
-        ]
+        self.answers.hold(response.ByteSize())
+        return [result for answers in response.answers for result in answers.results]
 
 
 def sizes(results: list[pb.Result] | None) -> list[int] | None:
@@ -95,7 +98,7 @@ def test_large_results_are_split_over_responses() -> None:
 
 
 def test_small_results_never_wait_for_other_readers() -> None:
-    """A node whose memory for large responses is used up still sends small ones."""
+    """A node whose memory for large responses is used up still sends small ones. They pass the large ones."""
 
     def scenario() -> None:
         replica, unsent = holder(), Unsent(LARGE)
@@ -103,12 +106,13 @@ def test_small_results_never_wait_for_other_readers() -> None:
         slow.read(b"large")
         assert sizes(slow.sends()) == [LARGE]
         other.read(b"small", b"large", b"small")
-        assert [sizes(other.sends()) for _ in range(2)] == [[1], None]
+        assert [sizes(other.sends()) for _ in range(2)] == [[1], [1]]
+        assert other.sends() is None
 
-        slow.answers.has_left()
+        slow.answers.release()
         assert other.woken == 2
 
-        assert sizes(other.sends()) == [LARGE, 1]
+        assert sizes(other.sends()) == [LARGE]
         other.answers.close()
         assert (unsent.bytes, unsent.has_room) == (0, True)
 
@@ -185,7 +189,7 @@ def test_an_oversized_result_reports_whether_the_write_took_effect(revision: int
 def test_a_repeated_read_only_transaction_is_not_called_a_write() -> None:
     """The stored message for repeated writes would be wrong for it."""
     op, _ = txn(1)
-    told = module.client_result(
+    told = module._client_result(
         op, OpResult(int(Reason.PREVIOUS_NOT_KEPT), message="the write took effect"), 0
     )
     assert isinstance(told, HoldfastError)

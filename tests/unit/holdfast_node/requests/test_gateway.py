@@ -1,26 +1,32 @@
-"""Which replicas a unary call is sent to, and its outcome, with scripted replicas."""
+"""Which replicas a unary call is sent to, in which batch, and its outcome. Time is simulated."""
 
 from __future__ import annotations
 
 import asyncio
-import time
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from holdfast._shared.link.group_clocks import GroupClocks
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
-from holdfast.shardmap import Replica, Shard, ShardMap
+from holdfast.shardmap import Replica, Shard
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.monitoring.metrics import Traffic
-from holdfast_node.node.shard_routing import Routing
-from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.gateway import Unary
-from holdfast_node.rpc.cache import unary as requests
+from holdfast_node import limits
+from holdfast_node.access.gate import Claim
+from holdfast_node.cache.encoding.operations import decode_operation, restamped
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.request import RequestBatch
+from holdfast_node.requests.unsent import Unsent
 
+from tests import counted_time
+from tests.unit.holdfast_node.requests.gateways import Node, outcome_of
+from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1
+
+LARGE = 200 * limits.KIB
+NAME = pb.RequestId(session=b"s" * 16, sequence=77, not_after_ms=WALL_MS + 10_000)
 KEY = pb.Key(key=b"k")
 GET = pb.GetRequest(key=KEY)
 PUT = pb.PutRequest(key=KEY, put=pb.Put(value=b"v"))
@@ -39,39 +45,63 @@ def not_leader(leader: int = 0) -> HoldfastError:
 
 
 class Peers:
-    """The other nodes: each answers its outcomes in turn, the last one for ever."""
+    """The other nodes: each answers its outcomes in turn, the last one for ever. None: no answer."""
 
-    def __init__(self, outcomes: dict[int, list[pb.Result | HoldfastError]]) -> None:
+    def __init__(
+        self, outcomes: dict[int, list[pb.Result | HoldfastError | None]], after_s: float = 0.001
+    ) -> None:
         self.outcomes = {f"node:{node}": script for node, script in outcomes.items()}
-        self.clocks = GroupClocks()
+        self.after_s = after_s
+        self.clocks = GroupClocks(WALL_MS)
         self.asked: list[str] = []
         self.sent: list[tuple[bytes, bytes]] = []
+        self.frames: list[tuple[RequestBatch, int]] = []  # with the number of operations
+        self.ended_at = 0.0
+
+    def serve(self, entry: Shard, replica: Replica1 | None = None) -> Node:
+        node = Node(entry, replica)
+        self.gateway, node.gateway._links = node.gateway, self
+        return node
 
     def is_unresponsive(self, _: str) -> bool:
         return False
 
-    async def ask(self, address: str, session: bytes, request: pb.StreamRequest, **_: Any) -> Any:
-        self.asked.append(address)
-        self.sent.append((session, request.operations[0].SerializeToString()))
-        script = self.outcomes[address]
-        outcome = script.pop(0) if len(script) > 1 else script[0]
+    def send(self, batch: RequestBatch) -> None:
+        requests = batch.start()
+        self.asked.append(batch.address)
+        self.frames.append((batch, len(requests)))
+        self.sent += [(batch.session, request.data) for request in requests]
+        script = self.outcomes[batch.address]
+        if (outcome := script.pop(0) if len(script) > 1 else script[0]) is not None:
+            asyncio.get_running_loop().call_later(self.after_s, self._answer, batch, outcome)
+
+    def _answer(self, batch: RequestBatch, outcome: pb.Result | HoldfastError) -> None:
+        if outcome is LOST:
+            self.gateway.on_lost(batch, "reset")
+            return
         if isinstance(outcome, HoldfastError):
-            raise outcome
-        return pb.Answers(node=int(address.removeprefix("node:"))), outcome
+            outcome = pb.Result(error=messages.error_message(outcome), revision=outcome.revision)
+        answers = pb.Answers(node=int(batch.address.removeprefix("node:")))
+        for sequence in batch.requests:
+            answers.results.add(sequence=sequence).MergeFrom(outcome)
+        self.gateway.on_answers(batch, answers, is_large=answers.ByteSize() > limits.RESPONSE_FREE_BYTES)
 
 
 def ask(
     peers: Peers, request: Any, entry: Shard, *, connected: set[int] | None = None, timeout_s: float = 30.0
 ) -> int:
-    """Asks a node without replicas; the node that answered."""
-    served = NodeContext(
-        "test", 1, Routing[Any](ShardMap(1, (entry,))), Traffic(), time.monotonic, lambda: 10**12,
-        lambda node: f"node:{node}", is_connected=(connected or {2, 3, 4}).__contains__,
-    )  # fmt: skip
-    unary = Unary(served, peers)  # type: ignore[arg-type]  # as far as it is used
-    context = SimpleNamespace(invocation_metadata=lambda: (), auth_context=dict)
-    answered = asyncio.run(unary.ask(requests.asked(request), timeout_s, context))
-    return answered.header.node
+    """Asks a node without replicas, and returns the node that answered. Afterwards nothing is in flight."""
+
+    async def main() -> int:
+        node = peers.serve(entry)
+        node.context.is_connected = (connected or {2, 3, 4}).__contains__
+        try:
+            return (await node.ask(request, node.call(timeout_s))).answers.node
+        finally:
+            peers.ended_at = asyncio.get_running_loop().time()
+            assert node.in_flight == (0, 0)
+
+    return counted_time.run(main())
 
 
 @pytest.mark.parametrize(
@@ -130,16 +160,30 @@ def test_a_refusal_after_an_attempt_in_doubt_is_unknown() -> None:
         assert caught.value.revision == 4
 
 
-@pytest.mark.parametrize("reason", [Reason.NO_QUORUM, Reason.LAGGING, Reason.DISK_FULL])
-def test_a_call_that_every_replica_refuses_ends_early(reason: Reason) -> None:
-    """Each replica is asked once."""
+@pytest.mark.parametrize(
+    ("reason", "patience_s"), [(Reason.NO_QUORUM, 2), (Reason.LAGGING, 0), (Reason.DISK_FULL, 1)]
+)
+def test_a_call_that_every_replica_refuses_ends_early(reason: Reason, patience_s: float) -> None:
+    """Each replica is asked. The call ends with the patience of the retry table, long before its deadline."""
     peers = Peers({2: [error(reason, "m")], 3: [not_leader(2)], 4: [error(Reason.STOPPED, "gone")]})
 
     with pytest.raises(HoldfastError) as caught:
         ask(peers, PUT, shard(9, 2, 3, 4, leader=2))
 
     assert caught.value.reason is reason
-    assert sorted(peers.asked) == ["node:2", "node:3", "node:4"]
+    assert set(peers.asked) == {"node:2", "node:3", "node:4"}
+    assert patience_s <= peers.ended_at < patience_s + 2
+
+
+def test_a_shard_whose_replicas_are_all_gone_has_no_quorum() -> None:
+    """The call does not wait for its deadline."""
+    peers = Peers({2: [LOST], 3: [LOST]})
+
+    with pytest.raises(HoldfastError) as caught:
+        ask(peers, GET, shard(9, 2, 3))
+
+    assert caught.value.reason is Reason.NO_QUORUM
+    assert 2 <= peers.ended_at < 4
 
 
 def test_a_busy_shard_is_the_callers_to_wait_for() -> None:
@@ -160,28 +204,29 @@ def test_a_shard_that_has_moved_is_followed() -> None:
     assert ask(peers, PUT, shard(9, 2)) == 4
 
 
-def test_a_deadline_error_contains_the_last_refusal() -> None:
+def test_a_call_that_runs_out_of_time_reports_the_refusal() -> None:
     """It arrives before the caller's own deadline.
 
     The outcome is refused, because no attempt was in doubt.
     """
-    with pytest.raises(HoldfastError) as caught:
-        ask(Peers({2: [not_leader()]}), PUT, shard(9, 2), timeout_s=0.3)
+    peers = Peers({2: [not_leader()]}, after_s=0)
 
-    assert (caught.value.reason, caught.value.outcome) == (Reason.DEADLINE, Outcome.REFUSED)
-    assert "NOT_LEADER" in caught.value.message
+    with pytest.raises(HoldfastError) as caught:
+        ask(peers, PUT, shard(9, 2), timeout_s=0.3)
+
+    assert (caught.value.reason, caught.value.outcome) == (Reason.NOT_LEADER, Outcome.REFUSED)
+    assert peers.ended_at < 0.3
 
 
 def test_an_attempt_cut_off_by_the_deadline_does_not_hide_the_cause() -> None:
     """The caller sees the earlier refusal of the replicas."""
     get = pb.GetRequest(key=KEY, get=pb.Get(level=types.LEVEL_SESSION), token=TOKEN)
-    lagging, cut_off = error(Reason.LAGGING, "behind"), error(Reason.DEADLINE, "the deadline passed")
-    peers = Peers({2: [lagging, cut_off]})
+    peers = Peers({2: [error(Reason.LAGGING, "behind"), None]})
 
     with pytest.raises(HoldfastError) as caught:
         ask(peers, get, shard(9, 2))
 
-    assert caught.value.reason is Reason.DEADLINE
+    assert caught.value.reason is Reason.LAGGING
     assert "behind" in caught.value.message
 
 
@@ -190,3 +235,263 @@ def test_a_write_with_a_wrong_deadline_is_corrected() -> None:
     peers = Peers({2: [error(Reason.TOO_LATE, "m"), DONE]})
 
     assert ask(peers, PUT, shard(9, 2)) == 2
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        {"key": b"k", "put": {"value": b"v"}},
+        {"key": b"k", "put": {"value": b"v", "if_absent": True, "ttl_ms": 60_000}},
+        {"key": b"k", "increment": {"by": 3}},
+        {"key": b"k", "touch": {"ttl_ms": 60_000}},
+        {"key": b"k", "compare_and_set": {"revision": 4}},
+        {"delete": {"range": {"prefix": b"k"}}},
+        {"txn": {"then": [{"key": b"k", "put": {"value": b"v"}}]}},
+    ],
+)
+def test_a_restamped_write_equals_the_decoding_of_its_bytes(kind: dict[str, Any]) -> None:
+    """The leader applies the one and its followers the other."""
+    message = pb.Operation(sequence=3, not_after_ms=2**63 - 1, **kind)
+
+    data, op = restamped(message, decode_operation(message.SerializeToString()), WALL_MS)
+
+    assert op == decode_operation(data)
+    assert op.not_after == WALL_MS
+
+
+# ---- batches ---------------------------------------------------------------------------------------------
+
+
+def test_the_calls_of_one_turn_are_one_frame() -> None:
+    """A call of a later turn has a frame of its own."""
+    peers = Peers({2: [DONE]})
+
+    async def main() -> None:
+        node = peers.serve(shard(9, 2))
+        await asyncio.gather(*(node.ask(PUT) for _ in range(50)))
+        await node.ask(PUT)
+
+    counted_time.run(main())
+    assert [count for _, count in peers.frames] == [50, 1]
+
+
+def test_the_writes_of_one_turn_are_one_log_entry() -> None:
+    """Each caller gets the result of its own write."""
+
+    async def main() -> None:
+        node = Node(ENTRY, replica := Replica1())
+        adds = [pb.IncrementRequest(key=pb.Key(key=b"%d" % n), increment={"by": n}) for n in range(1, 21)]
+        calls = asyncio.gather(*map(node.ask, adds))
+        await node.commit()
+
+        assert [found.result.number for found in await calls] == list(range(1, 21))
+        assert (len(replica.group.log), node.in_flight) == (1, (0, 0))
+
+    counted_time.run(main())
+
+
+def test_only_calls_of_one_caller_and_session_share_a_frame() -> None:
+    """The next node checks the rights, and recognises repeated writes, by the frame."""
+    peers = Peers({2: [DONE]})
+
+    async def main() -> None:
+        node, named = peers.serve(shard(9, 2)), pb.PutRequest(key=KEY, request_id=NAME)
+        calls = []
+        for name, request in (("ann", PUT), ("bob", PUT), ("ann", named), ("ann", PUT)):
+            call = node.call()
+            call.caller.claim = Claim(name)
+            calls.append(node.ask(request, call))
+        await asyncio.gather(*calls)
+
+    counted_time.run(main())
+    found = [(batch.forwarded_for, batch.session == NAME.session, count) for batch, count in peers.frames]
+    assert found == [("ann:", False, 2), ("bob:", False, 1), ("ann:", True, 1)]
+
+
+def test_a_short_deadline_neither_fails_nor_shortens_the_others() -> None:
+    """Nor do the others extend it, or the time in which its write may be applied."""
+    peers = Peers({2: [DONE]}, after_s=5)
+
+    async def main() -> None:
+        node = peers.serve(shard(9, 2))
+        short, long = node.call(1), node.call(20)
+        first, second = (asyncio.create_task(outcome_of(node.ask(PUT, call))) for call in (short, long))
+
+        assert await first == (Reason.DEADLINE, Outcome.UNKNOWN)
+        assert short.deadline <= node.context.now() < short.began + 1
+        assert (await second).result.revision == 5
+        assert [(batch.deadline, count) for batch, count in peers.frames] == [(long.deadline, 2)]
+        assert node.in_flight == (0, 0)
+
+    counted_time.run(main())
+    soon, late = (pb.Operation.FromString(data).not_after_ms for _, data in peers.sent)
+    assert late - soon == pytest.approx(19_000, abs=1)
+
+
+def test_two_calls_with_one_request_id_in_a_turn_take_effect_once() -> None:
+    """Both get the result."""
+
+    async def main() -> list[int]:
+        node = Node(ENTRY, Replica1())
+        add = pb.IncrementRequest(key=KEY, increment={"by": 5}, request_id=NAME)
+        calls = asyncio.gather(node.ask(add), node.ask(add))
+        await node.commit()
+        return [found.result.number for found in await calls]
+
+    assert counted_time.run(main()) == [5, 5]
+
+
+# ---- limits and endings ----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("turns", [1, 5], ids=["before it is sent", "after it is sent"])
+def test_a_cancelled_call_is_no_longer_in_flight(turns: int) -> None:
+    """Its late answer changes nothing."""
+
+    async def main() -> None:
+        node = Peers({2: [DONE]}, after_s=1).serve(shard(9, 2))
+        task = asyncio.create_task(node.ask(PUT))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        assert node.in_flight[0] == 1
+        task.cancel()
+        await asyncio.wait([task])
+        assert node.in_flight == (0, 0)
+        await asyncio.sleep(60)
+        assert node.in_flight == (0, 0)
+
+    counted_time.run(main())
+
+
+def test_calls_beyond_the_limit_are_refused_and_not_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Neither are those that are invalid, or that name no namespace."""
+    monkeypatch.setattr(limits, "NODE_IN_FLIGHT_OPERATIONS_A_SECOND", 2)
+    wrong = pb.PutRequest(key=KEY, put={"ttl_ms": 1}), pb.GetRequest(key={"namespace": "nope", "key": b"k"})
+
+    async def main() -> None:
+        node = Peers({2: [DONE]}).serve(shard(9, 2))
+        calls = (outcome_of(node.ask(request, node.call(1))) for request in (*wrong, PUT, PUT, PUT))
+        invalid, unknown, first, second, third = await asyncio.gather(*calls)
+
+        assert (invalid[0], unknown[0], third[0]) == (Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.BUSY)
+        assert (first.result.revision, second.result.revision, node.in_flight) == (5, 5, (0, 0))
+
+    counted_time.run(main())
+
+
+def test_a_node_that_shuts_down_passes_calls_on() -> None:
+    """Its own replica takes no more, and a plain gRPC client knows no other node."""
+
+    async def main() -> None:
+        node = Peers({2: [DONE]}).serve(ENTRY, Replica1())
+        node.context.closing = True
+
+        assert [(await node.ask(request)).answers.node for request in (PUT, GET)] == [2, 2]
+
+    counted_time.run(main())
+
+
+# ---- memory ----------------------------------------------------------------------------------------------
+
+
+def holder() -> Node:
+    """A node that has memory for one large result."""
+    replica = Replica1()
+    replica.put(b"large", b"x" * LARGE)
+    replica.put(b"small", b"y")
+    node = Node(ENTRY, replica)
+    node.context.unsent.bytes_max = 1
+    return node
+
+
+async def read(node: Node, key: bytes, call: Call | None = None) -> bytes:
+    request = pb.GetRequest(key={"key": key}, get={"level": types.LEVEL_ANY})
+    return (await node.ask(request, call)).result.value
+
+
+def test_only_large_values_wait_for_memory() -> None:
+    """A call counts from the moment its value is read until it ends."""
+
+    async def main() -> None:
+        node = holder()
+        await read(node, b"large", first := node.call())
+        waiting = asyncio.create_task(read(node, b"large"))
+        await asyncio.sleep(0.1)
+        assert await read(node, b"small") == b"y"
+        assert not waiting.done()
+
+        first.end()
+
+        assert len(await waiting) == LARGE
+
+    counted_time.run(main())
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_small_value_does_not_wait_for_a_large_one_of_its_batch(is_first: bool) -> None:
+    """They belong to different callers."""
+
+    async def main() -> None:
+        node = holder()
+        await read(node, b"large")
+        keys = (b"small", b"large") if is_first else (b"large", b"small")
+        tasks = {key: asyncio.create_task(outcome_of(read(node, key, node.call(1)))) for key in keys}
+
+        assert await tasks[b"small"] == b"y"
+        assert not tasks[b"large"].done()
+
+    counted_time.run(main())
+
+
+def test_a_call_that_waits_too_long_is_refused() -> None:
+    """It gets BUSY and leaves the queue."""
+
+    async def main() -> None:
+        node = holder()
+        await read(node, b"large", first := node.call())
+        with pytest.raises(HoldfastError) as refused:
+            await read(node, b"large", node.call(1))
+        assert (refused.value.reason, refused.value.retry_after_ms > 0) == (Reason.BUSY, True)
+        first.end()
+        await asyncio.sleep(0.1)
+        assert (node.context.unsent.has_room, node.in_flight) == (True, (0, 0))
+
+    counted_time.run(main())
+
+
+def test_memory_for_results_is_reserved_before_a_write_is_proposed() -> None:
+    """Without memory: BUSY. If no message could hold the result: INVALID. In both cases nothing happens."""
+    swap = pb.PutRequest(key={"key": b"large"}, put={"value": b"z" * LARGE, "return_previous": True})
+    txn = pb.TxnRequest(txn={"then": [{"key": b"large", "get": {}}] * 128})
+
+    async def main() -> None:
+        node = holder()
+        unsent = node.context.unsent
+        swapping = asyncio.create_task(node.ask(swap))
+        await asyncio.sleep(0.1)
+        assert unsent.set_aside == LARGE
+        await node.commit()
+        assert (len((await swapping).result.value), unsent.set_aside) == (LARGE, 0)
+
+        unsent.set_aside_for(limits.NODE_WRITES_ANSWER_BYTES_MAX)
+        assert await outcome_of(node.ask(swap)) == (Reason.BUSY, Outcome.REFUSED)
+        assert await outcome_of(node.ask(txn)) == (Reason.INVALID, Outcome.REFUSED)
+
+    counted_time.run(main())
+
+
+def test_a_large_answer_of_another_node_counts_until_the_call_ends() -> None:
+    """Small ones always pass. Without memory, a large one is dropped and the caller gets BUSY."""
+    large = pb.Result(value=b"x" * LARGE)
+
+    async def main() -> None:
+        node = Peers({2: [large, DONE, large]}).serve(shard(9, 2))
+        node.context.unsent = Unsent(1)
+        await node.ask(GET, first := node.call())
+
+        await node.ask(GET)
+        assert await outcome_of(node.ask(GET)) == (Reason.BUSY, Outcome.REFUSED)
+        first.end()
+        assert node.context.unsent.has_room
+
+    counted_time.run(main())

@@ -3,127 +3,195 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import grpc
 import pytest
 from holdfast.errors import HoldfastError, Reason
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Replica, Shard
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.node.forwarder import Forwarder
-from holdfast_node.requests.peer_links import PeerCalls
+from holdfast_node.requests import peer_links
+from holdfast_node.requests.request import RequestBatch
 
 from tests.one_node import free_ports
+from tests.unit.holdfast_node.requests.gateways import Node
 
-SESSION = bytes(range(16))
+STAMP_MS = 2 * 10**12
+NAME = pb.RequestId(session=b"x" * 16, sequence=3, not_after_ms=STAMP_MS)
 
 
 class Peer:
-    """A node. pongs: how many pings it answers before the operation; None: it answers neither."""
+    """A node that answers each put with the length of its value as the revision.
+
+    pongs: how many pings it answers before the operations; None: it answers neither.
+    gathers: how many frames it waits for. It answers the last one first.
+    """
 
     def __init__(
-        self, *, welcomes: bool = True, pongs: int | None = 0, error: types.Error | None = None
+        self,
+        *,
+        welcomes: bool = True,
+        takes_tags: bool = True,
+        pongs: int | None = 0,
+        gathers: int = 1,
+        error: types.Error | None = None,
     ) -> None:
         self.welcomes = welcomes
+        self.takes_tags = takes_tags
         self.pongs = pongs
+        self.gathers = gathers
         self.error = error
-        self.streams = 0
-        self.operations = 0
+        self.sessions: list[bytes] = []  # one for each stream
+        self.frames: list[pb.StreamRequest] = []
+        self.has_frame = asyncio.Event()
+        self.stream_ended = asyncio.Event()
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
 
     async def stream(self, _: Any, context: Any) -> None:
-        self.streams += 1
-        waiting: pb.Operation | None = None
+        context.add_done_callback(lambda _: self.stream_ended.set())
+        waiting: list[pb.StreamRequest] = []
         while (data := await context.read()) is not grpc.aio.EOF:
             request = pb.StreamRequest.FromString(data)
             if request.HasField("hello") and self.welcomes:
-                welcome = pb.Welcome(answers_pings=True, stamps=[pb.GroupStamp(group=2, stamp_ms=10**12)])
-                await context.write(pb.StreamResponse(welcome=welcome).SerializeToString())
+                self.sessions.append(request.hello.session)
+                await context.write(pb.StreamResponse(welcome=self._welcome()).SerializeToString())
             if request.operations:
-                self.operations += 1
-                waiting = request.operations[0]
-            if request.ping and self.pongs:
-                self.pongs -= 1
+                self.frames.append(request)
+                self.has_frame.set()
+                waiting.append(request)
+            if request.ping and self.pongs is not None:
+                self.pongs = max(0, self.pongs - 1)
                 await context.write(pb.StreamResponse(pong=True).SerializeToString())
-            if waiting is not None and self.pongs == 0:
-                result = pb.Result(sequence=waiting.sequence, revision=7, error=self.error)
-                answers = pb.Answers(node=2, results=[result])
-                await context.write(pb.StreamResponse(answers=[answers]).SerializeToString())
-                waiting = None
+            while waiting and self.pongs == 0 and len(self.frames) >= self.gathers:
+                await context.write(self._response(waiting.pop()))
+
+    def _welcome(self) -> pb.Welcome:
+        stamps = [pb.GroupStamp(group=2, stamp_ms=STAMP_MS)]
+        return pb.Welcome(
+            answers_pings=True, frames_in_flight_max=64, takes_tags=self.takes_tags, stamps=stamps
+        )
+
+    def _response(self, frame: pb.StreamRequest) -> bytes:
+        answers = pb.Answers(node=2, tag=frame.tag * self.takes_tags)
+        for operation in frame.operations:
+            answers.results.add(
+                sequence=operation.sequence, revision=len(operation.put.value), error=self.error
+            )
+        return pb.StreamResponse(answers=[answers]).SerializeToString()
 
 
-def with_peer(peer: Peer, scenario: Callable[[PeerCalls], Awaitable[Any]]) -> Any:
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy machine must not make a welcome late."""
+    monkeypatch.setattr(peer_links, "BACKLOG_S", 60)
+
+
+def with_peer(peer: Peer, scenario: Callable[[Node], Awaitable[Any]], *, listens: bool = True) -> Any:
+    """Runs a scenario on a node whose only shard is on the peer."""
+
     async def main() -> Any:
         server = grpc.aio.server()
         methods = {"Stream": grpc.stream_stream_rpc_method_handler(peer.stream)}
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("holdfast.v1.Cache", methods),))
-        server.add_insecure_port(peer.address)
+        if listens:
+            server.add_insecure_port(peer.address)
         await server.start()
-        forwarder = Forwarder()
+        node = Node(Shard("default", KeyRange(b"", b""), 2, 1, (Replica(2, peer.address),), 2))
+        node.context.address_of = lambda number: peer.address if number == 2 else ""
         try:
-            return await scenario(PeerCalls(forwarder, time.monotonic))
+            async with asyncio.timeout(60):
+                return await scenario(node)
         finally:
-            await forwarder.close()
+            await node.gateway.close()
+            await node.channels.close()
             await server.stop(None)
 
     return asyncio.run(main())
 
 
-async def put(calls: PeerCalls, address: str, session: bytes = SESSION) -> pb.Result:
-    operation = pb.Operation(sequence=3, key=b"k", put=pb.Put())
-    request = pb.StreamRequest(operations=[operation])
-    deadline = time.monotonic() + 30
-    return (await calls.ask(address, session, request, deadline=deadline, is_write=True))[1]
+async def put(node: Node, size: int = 7, name: pb.RequestId | None = None) -> int:
+    request = pb.PutRequest(key={"key": b"k"}, put={"value": bytes(size)}, request_id=name)
+    return (await node.ask(request)).result.revision
 
 
-def test_a_stream_is_kept_for_the_next_call_of_its_session() -> None:
-    """Calls of one session share a stream. The welcome contains the groups' clocks."""
+def test_one_link_carries_the_calls_of_all_sessions() -> None:
+    """Each frame has a tag of its own, and names a caller's session. The welcome has the groups' clocks."""
     peer = Peer()
 
-    async def scenario(calls: PeerCalls) -> float | None:
-        await put(calls, peer.address)
-        await put(calls, peer.address)
-        await put(calls, peer.address, b"x" * 16)
-        return calls.clocks.stamp_at(2, 1000 * time.monotonic())
-
-    assert with_peer(peer, scenario) >= 10**12
-    assert (peer.streams, peer.operations) == (2, 3)
-
-
-def test_concurrent_calls_do_not_wait_for_each_other() -> None:
-    """Each has its own stream."""
-    peer = Peer()
-
-    async def scenario(calls: PeerCalls) -> None:
-        await asyncio.gather(*(put(calls, peer.address) for _ in range(5)))
+    async def scenario(node: Node) -> None:
+        for name in (None, None, NAME):
+            await put(node, name=name)
 
     with_peer(peer, scenario)
-    assert peer.streams == 5
+    assert len(peer.sessions) == 1
+    assert [frame.session for frame in peer.frames] == [b"", b"", NAME.session]
+    assert len({frame.tag for frame in peer.frames} - {0}) == 3
+    assert peer.frames[1].operations[0].not_after_ms > STAMP_MS
 
 
-def test_thousands_of_calls_share_streams() -> None:
-    """To open a stream for each would take longer than their deadlines. Refused attempts are repeated."""
+@pytest.mark.parametrize("takes_tags", [True, False])
+def test_concurrent_calls_do_not_wait_for_each_other(takes_tags: bool) -> None:
+    """A frame leaves while an earlier one has no answer, and answers may come in any order."""
+    peer = Peer(gathers=2, takes_tags=takes_tags)
+
+    async def scenario(node: Node) -> list[int]:
+        first = asyncio.create_task(put(node, 1))
+        await peer.has_frame.wait()
+        return [await put(node, 2), await first]
+
+    assert with_peer(peer, scenario) == [2, 1]
+
+
+def test_tags_tell_two_calls_with_one_request_id_apart() -> None:
+    """Their sequences are the same."""
+
+    async def scenario(node: Node) -> Any:
+        return await asyncio.gather(put(node, 1, NAME), put(node, 2, NAME))
+
+    assert with_peer(Peer(gathers=2), scenario) == [1, 2]
+
+
+def test_a_node_without_tags_gets_a_stream_for_a_request_id() -> None:
+    """It would ignore the session of a frame. The stream ends when its calls have their answers."""
+    peer = Peer(takes_tags=False)
+
+    async def scenario(node: Node) -> Any:
+        found = await asyncio.gather(put(node, 1, NAME), put(node, 2, NAME), put(node, 3))
+        await peer.stream_ended.wait()
+        return found
+
+    assert with_peer(peer, scenario) == [1, 2, 3]
+    assert peer.sessions[1:] == [NAME.session]
+    assert not any(frame.session for frame in peer.frames)
+
+
+def test_thousands_of_calls_share_a_stream_and_few_frames() -> None:
+    """To open a stream for each would take longer than their deadlines."""
     peer = Peer()
 
-    async def put_until_accepted(calls: PeerCalls) -> None:
-        while True:
-            try:
-                await put(calls, peer.address)
-            except HoldfastError as problem:  # a busy machine: no welcome in time
-                if problem.outcome is not Outcome.REFUSED:
-                    raise
-            else:
-                return
+    async def scenario(node: Node) -> Any:
+        return await asyncio.gather(*(put(node, size) for size in range(1000)))
 
-    async def scenario(calls: PeerCalls) -> None:
-        await asyncio.gather(*(put_until_accepted(calls) for _ in range(1000)))
+    assert with_peer(peer, scenario) == list(range(1000))
+    assert (len(peer.sessions), [len(frame.operations) for frame in peer.frames]) == (1, [256, 256, 256, 232])
 
-    with_peer(peer, scenario)
-    assert peer.operations == 1000
-    assert peer.streams < 1000 / 2
+
+def test_a_call_that_ends_before_the_welcome_is_not_sent() -> None:
+    """The others of its batch are."""
+    peer = Peer()
+
+    async def scenario(node: Node) -> int:
+        first, second = asyncio.create_task(put(node, 1)), asyncio.create_task(put(node, 2))
+        await asyncio.sleep(0)
+        first.cancel()
+        return await second
+
+    assert with_peer(peer, scenario) == 2
+    assert [len(frame.operations) for frame in peer.frames] == [1]
 
 
 def test_an_error_comes_back_whole() -> None:
@@ -131,7 +199,7 @@ def test_an_error_comes_back_whole() -> None:
     peer = Peer(error=types.Error(reason=types.REASON_CONDITION_FAILED, outcome=types.OUTCOME_REFUSED))
 
     with pytest.raises(HoldfastError) as caught:
-        with_peer(peer, lambda calls: put(calls, peer.address))
+        with_peer(peer, put)
 
     assert (caught.value.reason, caught.value.outcome) == (Reason.CONDITION_FAILED, Outcome.REFUSED)
     assert caught.value.revision == 7
@@ -141,29 +209,33 @@ def test_a_slow_node_that_lives_is_waited_for() -> None:
     """A node that answers pings is not given up."""
     peer = Peer(pongs=3)
 
-    assert with_peer(peer, lambda calls: put(calls, peer.address)).revision == 7
+    assert with_peer(peer, put) == 7
+    assert len(peer.frames) == 1
 
 
-@pytest.mark.parametrize(("welcomes", "outcome"), [(True, Outcome.UNKNOWN), (False, Outcome.REFUSED)])
-def test_an_unresponsive_node_is_given_up(welcomes: bool, outcome: Outcome) -> None:
-    """What it was sent may have happened; before its welcome nothing was sent. It is remembered as silent."""
-    peer = Peer(welcomes=welcomes, pongs=None)
+async def first_loss(node: Node) -> tuple[list[bool], bool]:
+    """Which frames were sent when the first link failed, and whether its node is remembered as silent."""
+    lost: asyncio.Queue[RequestBatch] = asyncio.Queue()
+    node.gateway.on_lost = lambda batch, _: lost.put_nowait(batch)
+    calls = [asyncio.create_task(put(node, name=name)) for name in (None, NAME)]
+    batches = [await lost.get() for _ in calls]
+    for call in calls:
+        call.cancel()
+    return [batch.is_started for batch in batches], node.gateway._links.is_unresponsive(batches[0].address)
 
-    async def scenario(calls: PeerCalls) -> tuple[HoldfastError, bool]:
-        with pytest.raises(HoldfastError) as caught:
-            await put(calls, peer.address)
-        return caught.value, calls.is_unresponsive(peer.address)
 
-    problem, is_silent = with_peer(peer, scenario)
+@pytest.mark.parametrize("welcomes", [True, False])
+def test_an_unresponsive_node_is_given_up(welcomes: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All who wait for it are told. Before its welcome nothing was sent. It is remembered as silent."""
+    if not welcomes:
+        monkeypatch.setattr(peer_links, "BACKLOG_S", 0.05)
 
-    assert (problem.reason, problem.outcome, is_silent) == (Reason.STOPPED, outcome, True)
+    assert with_peer(Peer(welcomes=welcomes, pongs=None), first_loss) == ([welcomes] * 2, True)
 
 
 def test_an_unreachable_address_is_a_refusal() -> None:
     """Nothing was sent on a connection that was never established."""
-    nobody = f"127.0.0.1:{free_ports(1)[0]}"
-
     with pytest.raises(HoldfastError) as caught:
-        with_peer(Peer(), lambda calls: put(calls, nobody))
+        with_peer(Peer(), put, listens=False)
 
-    assert caught.value.outcome is Outcome.REFUSED
+    assert (caught.value.reason, caught.value.outcome) == (Reason.NO_QUORUM, Outcome.REFUSED)

@@ -28,7 +28,7 @@ class Cluster:
         self.asked.append(request)
         if self.problems:
             problem = self.problems.pop(0)
-            await context.abort(errors.code_of(problem), str(problem), errors.trailers(problem))
+            await context.abort(errors.code_of(problem), str(problem), errors.status_of(problem).trailers)
         return pb.JoinClusterResponse(
             cluster_id="prod",
             node=self.node,

@@ -18,6 +18,7 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.results import OpResult, Page, TxnOutcome
+from holdfast_node.requests import messages
 from holdfast_node.rpc import convert
 from holdfast_node.shard.watcher import WatchSlice
 from holdfast_node.v1 import frame_pb2 as private
@@ -43,7 +44,7 @@ UNITS = Units(1, b"/", hashed=True)
 
 def added(result: OpResult) -> pb.Result:
     answers = pb.Answers()
-    convert.add_result(answers.results, 5, result)
+    messages.add_result(answers.results, 5, result)
     return answers.results[0]
 
 
@@ -79,8 +80,8 @@ def test_any_bytes_are_a_frame_or_refused(data: bytes) -> None:
         convert.frame_of,
         convert.session_of,
         convert.watch_request_of,
-        lambda d: convert.token_of(d, "c"),
-        lambda d: convert.sequences_of((d,)),
+        lambda d: messages.token_of(d, "c"),
+        lambda d: messages.sequences_of((d,)),
     ):
         with suppress(HoldfastError):
             take(data)
@@ -134,7 +135,7 @@ def test_a_hello_is_required_and_its_client_name_is_limited() -> None:
 def test_an_invalid_token_is_refused(token: types.Token) -> None:
     """This covers tokens of other clusters, impossible entries and too many entries."""
     with pytest.raises(HoldfastError) as caught:
-        convert.token_of(token, "c")
+        messages.token_of(token.SerializeToString(), "c")
 
     assert caught.value.reason is Reason.BAD_TOKEN
 
@@ -143,7 +144,11 @@ def test_a_token_survives_conversion() -> None:
     """The token of a response can be used in a request."""
     entry = TokenEntry(b"default\0", b"default\1", 2, 99)
 
-    assert convert.token_of(convert.token_message("c", entry), "c").entries == (entry,)
+    token = types.Token(
+        cluster_id="c", entries=[{"start": entry.start, "end": entry.end, "group": 2, "index": 99}]
+    )
+
+    assert messages.token_of(token.SerializeToString(), "c").entries == (entry,)
 
 
 def test_an_error_carries_every_hint() -> None:
@@ -153,7 +158,7 @@ def test_an_error_carries_every_hint() -> None:
         oldest_revision=5,
     )  # fmt: skip
 
-    message = convert.error_message(problem)
+    message = messages.error_message(problem)
 
     assert (message.reason, message.outcome, message.message, message.field) == (3, 1, "m", "f")
     assert (message.retry_after_ms, message.leader, message.applied_index, message.oldest_revision) == (
@@ -246,7 +251,9 @@ def test_a_watch_of_a_hashed_namespace_covers_places() -> None:
 def test_clients_are_answered_in_plain_keys() -> None:
     """This holds for items of a scan and for events. The position of the next page stays a place."""
     place = UNITS.placed(b"d/x")
-    page = convert.one_result(OpResult(page=Page((Item(place, b"v", 3, 0),), place)), UNITS).page
+    results = pb.Answers().results
+    messages.add_result(results, 1, OpResult(page=Page((Item(place, b"v", 3, 0),), place)), UNITS)
+    page = results[0].page
     event = Event(int(EventKind.DELETED), place, 4, None, None)
 
     assert ([item.key for item in page.items], page.next) == ([b"d/x"], place)
@@ -258,12 +265,12 @@ def test_clients_are_answered_in_plain_keys() -> None:
 def test_a_unary_range_in_a_hashed_namespace_covers_all_places() -> None:
     """A caller without a map does not have to name them."""
     scan = pb.Operation(scan=pb.Scan(range=pb.KeyRange(prefix=b"d")))
-    convert.say_places(scan, None)
+    messages.say_places(scan, None)
     assert not scan.scan.range.HasField("places")
-    convert.say_places(scan, UNITS)
+    messages.say_places(scan, UNITS)
     assert scan.scan.range.HasField("places")
     delete = pb.Operation(delete=pb.Delete(range=pb.KeyRange(places=pb.Places(start=b"\x80"))))
-    convert.say_places(delete, UNITS)
+    messages.say_places(delete, UNITS)
     assert delete.delete.range.places.start == b"\x80"
 
 

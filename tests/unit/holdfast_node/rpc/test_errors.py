@@ -12,7 +12,9 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
 from holdfast.types import Outcome
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.rpc import convert, errors
+from holdfast_node.node.forwarder import error_of
+from holdfast_node.requests import messages
+from holdfast_node.rpc import errors
 from holdfast_node.v1 import frame_pb2 as private
 
 
@@ -38,7 +40,7 @@ def test_an_error_of_another_node_is_passed_on() -> None:
     """Reason, outcome and hints are preserved."""
     sent = error(Reason.NOT_LEADER, "m", leader="127.0.0.1:9")
 
-    got = errors.from_peer(failure(grpc.StatusCode.UNAVAILABLE, *errors.trailers(sent)), is_write=True)
+    got = error_of(failure(grpc.StatusCode.UNAVAILABLE, *errors.status_of(sent).trailers), is_write=True)
 
     assert (got.reason, got.outcome, got.leader) == (Reason.NOT_LEADER, Outcome.REFUSED, "127.0.0.1:9")
 
@@ -46,13 +48,13 @@ def test_an_error_of_another_node_is_passed_on() -> None:
 @pytest.mark.parametrize("code", [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED])
 def test_a_broken_connection_leaves_a_write_unknown(code: grpc.StatusCode) -> None:
     """Without an answer a write may have taken effect. A read is refused."""
-    assert errors.from_peer(failure(code), is_write=True).outcome is Outcome.UNKNOWN
-    assert errors.from_peer(failure(code), is_write=False).outcome is Outcome.REFUSED
+    assert error_of(failure(code), is_write=True).outcome is Outcome.UNKNOWN
+    assert error_of(failure(code), is_write=False).outcome is Outcome.REFUSED
 
 
 def test_an_unreadable_error_counts_as_none() -> None:
     """Invalid bytes in the trailers are not a refusal."""
-    got = errors.from_peer(failure(grpc.StatusCode.INTERNAL, (errors.ERROR_KEY, b"\xff\xff")), is_write=True)
+    got = error_of(failure(grpc.StatusCode.INTERNAL, (errors.ERROR_KEY, b"\xff\xff")), is_write=True)
 
     assert got.outcome is Outcome.UNKNOWN
 
@@ -77,9 +79,9 @@ def test_trailers_stay_below_the_client_limit(message: str, shards: tuple[Shard,
     """Above 8 KiB a client would get neither reason nor outcome."""
     problem = error(Reason.CROSS_SHARD, message, shards=shards)
 
-    pairs = dict(errors.trailers(problem))
+    pairs = dict(errors.status_of(problem).trailers)
     binary = sum(len(key) + 4 * (len(value) // 3 + 1) + 32 for key, value in pairs.items())
-    percent_encoded = len(quote(errors.message_of(problem), safe=" ")) + 64
+    percent_encoded = len(quote(errors.status_of(problem).message, safe=" ")) + 64
     told = types.Error.FromString(pairs[errors.ERROR_KEY])  # type: ignore[arg-type]  # bytes by its name
 
     assert binary + percent_encoded < 7500
@@ -91,17 +93,17 @@ def test_trailers_hold_a_google_rpc_status() -> None:
     """Its details contain code, message and the error with its type URL."""
     problem = error(Reason.BUSY, "full")
 
-    details = private.RpcStatus.FromString(dict(errors.trailers(problem))[errors.DETAILS_KEY])
+    details = private.RpcStatus.FromString(dict(errors.status_of(problem).trailers)[errors.DETAILS_KEY])
 
     detail = details.details[0]
     assert (details.code, detail.type_url) == (8, "type.googleapis.com/holdfast.v1.Error")
-    assert types.Error.FromString(detail.value) == convert.error_message(problem)
+    assert types.Error.FromString(detail.value) == messages.error_message(problem)
 
 
 def test_a_refusal_of_another_node_contains_the_present_revision() -> None:
     """Without it the caller would treat the key as absent."""
     sent = error(Reason.CONDITION_FAILED, "m", revision=7)
 
-    got = errors.from_peer(failure(grpc.StatusCode.ABORTED, *errors.trailers(sent)), is_write=True)
+    got = error_of(failure(grpc.StatusCode.ABORTED, *errors.status_of(sent).trailers), is_write=True)
 
     assert got.revision == 7

@@ -1,10 +1,8 @@
-"""The wrapper of unary handlers: errors become statuses, defects are logged, time is measured."""
+"""What surrounds every handler: errors become statuses, defects are logged, time is measured."""
 
 from __future__ import annotations
 
 import asyncio
-import gc
-import json
 import logging
 from types import SimpleNamespace
 from typing import Any
@@ -14,79 +12,57 @@ import pytest
 from holdfast.errors import Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
 from holdfast_node.monitoring.metrics import Traffic
+from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.request import Answered
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.handlers import Guard
+from holdfast_node.rpc.cache.service import NO_REPEAT, CacheService
+from holdfast_node.rpc.handlers import Handlers
 
-from tests.one_node import error_of, free_ports
-
-PUT = pb.PutRequest(key=pb.Key(key=b"k"))
+KEY = pb.Key(key=b"k")
+PUT = pb.PutRequest(key=KEY).SerializeToString()
 NAME = pb.RequestId(session=bytes(16), sequence=1, not_after_ms=1)
-RETRY_ONCE = {
-    "name": [{}],
-    "retryPolicy": {
-        "maxAttempts": 2,
-        "initialBackoff": "0.01s",
-        "maxBackoff": "0.01s",
-        "backoffMultiplier": 1,
-        "retryableStatusCodes": ["UNAVAILABLE"],
-    },
-}
+CONFIG = SimpleNamespace(
+    tls=None, audit=SimpleNamespace(always=False), open_health=True, open_reflection=True
+)
 
 
-def call(
+def serve(
     traffic: Traffic,
-    *fails: Exception,
+    problem: Exception | None,
+    *,
     method: str = "Put",
-    repeats: bool = False,
-    request: pb.PutRequest = PUT,
-) -> Any:
-    """Fails with these errors in order, then succeeds.
+    is_repeated: bool = False,
+    data: bytes = PUT,
+) -> bytes | None:
+    """Serves a call of Cache on a node whose gateway fails with this error."""
 
-    repeats: the client repeats the call once by itself.
-    """
-    failures = list(fails)
+    async def ask(*_: Any) -> Answered:
+        if problem is not None:
+            raise problem
+        return Answered(pb.Answers(), pb.Result(revision=1))
 
-    async def put(_: pb.PutRequest, __: Any) -> pb.PutResponse:
-        if failures:
-            raise failures.pop(0)
-        return pb.PutResponse(revision=1)
+    context = NodeContext("test", 1, None, traffic, float, int, str)
+    context.gate.is_known.set()
+    handlers = Handlers(context, CONFIG, CacheService(context, SimpleNamespace(ask=ask), None).methods())
+    call = Call(context.caller(Credentials()), 0.0, is_repeated=is_repeated)
+    return asyncio.run(handlers.serve(handlers.find(f"/holdfast.v1.Cache/{method}"), data, call))
 
-    async def main() -> Any:
-        served = NodeContext("test", 1, None, traffic, float, int, str)
-        config = SimpleNamespace(
-            tls=None, audit=SimpleNamespace(always=False), open_health=True, open_reflection=True
-        )
-        server = grpc.aio.server(interceptors=(Guard(served, config),))
-        handler = grpc.unary_unary_rpc_method_handler(
-            put, pb.PutRequest.FromString, pb.PutResponse.SerializeToString
-        )
-        server.add_generic_rpc_handlers(
-            (grpc.method_handlers_generic_handler("holdfast.v1.Cache", {"Put": handler}),)
-        )
-        address = f"127.0.0.1:{free_ports(1)[0]}"
-        server.add_insecure_port(address)
-        await server.start()
-        try:
-            config = json.dumps({"methodConfig": [RETRY_ONCE] if repeats else []})
-            options = [("grpc.service_config", config)]
-            async with grpc.aio.insecure_channel(address, options=options) as channel:
-                ask = channel.unary_unary(
-                    f"/holdfast.v1.Cache/{method}", pb.PutRequest.SerializeToString, pb.PutResponse.FromString
-                )
-                return await ask(request)
-        finally:
-            await server.stop(None)
 
-    return asyncio.run(main())
+def refused(traffic: Traffic, problem: Exception | None, **named: Any) -> tuple[StatusError, types.Error]:
+    with pytest.raises(StatusError) as caught:
+        serve(traffic, problem, **named)
+    return caught.value, types.Error.FromString(dict(caught.value.trailers)[errors.ERROR_KEY])
 
 
 def test_a_success_passes_and_is_timed() -> None:
     """The response is unchanged, and the call is counted by method."""
     traffic = Traffic()
 
-    assert call(traffic).revision == 1
+    assert pb.PutResponse.FromString(serve(traffic, None)).revision == 1
     assert traffic.calls["Cache/Put"].total == 1
 
 
@@ -94,20 +70,17 @@ def test_an_error_of_ours_becomes_status_and_details() -> None:
     """The caller gets the status and the full error. It is counted by reason."""
     traffic = Traffic()
 
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        call(traffic, error(Reason.BUSY, "full", retry_after_ms=9))
+    status, problem = refused(traffic, error(Reason.BUSY, "full", retry_after_ms=9))
 
-    assert caught.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
-    assert error_of(caught.value).retry_after_ms == 9
+    assert (status.code, problem.retry_after_ms) == (grpc.StatusCode.RESOURCE_EXHAUSTED.value[0], 9)
     assert traffic.errors == {Reason.BUSY: 1}
 
 
 def test_a_defect_is_internal_and_its_outcome_unknown(caplog: pytest.LogCaptureFixture) -> None:
     """The handler may have done part of its work. The log contains the stack."""
-    with caplog.at_level(logging.ERROR), pytest.raises(grpc.aio.AioRpcError) as caught:
-        call(Traffic(), ZeroDivisionError("on purpose"))
+    with caplog.at_level(logging.ERROR):
+        _, problem = refused(Traffic(), ZeroDivisionError("on purpose"))
 
-    problem = error_of(caught.value)
     assert (problem.reason, problem.outcome) == (Reason.INTERNAL, Outcome.UNKNOWN)
     assert "on purpose" not in problem.message
     assert "on purpose" in caplog.text
@@ -115,13 +88,16 @@ def test_a_defect_is_internal_and_its_outcome_unknown(caplog: pytest.LogCaptureF
 
 def test_an_unknown_method_is_refused_by_name() -> None:
     """The status is UNIMPLEMENTED, with a typed error."""
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        call(Traffic(), method="Putt")
+    status, problem = refused(Traffic(), None, method="Putt")
 
-    problem = error_of(caught.value)
-    assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED
+    assert status.code == grpc.StatusCode.UNIMPLEMENTED.value[0]
     assert (problem.field, problem.outcome) == ("method", Outcome.REFUSED)
     assert "Cache/Putt" in problem.message
+
+
+def test_bytes_that_are_no_request_are_refused() -> None:
+    """That is the caller's mistake, not a defect."""
+    assert refused(Traffic(), None, data=b"\xff\xff")[1].reason == Reason.INVALID
 
 
 @pytest.mark.parametrize(
@@ -134,38 +110,20 @@ def test_a_refused_repeat_leaves_the_outcome_unknown(reason: Reason, outcome: Ou
     """
     last = error(reason, "the last")
 
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        call(Traffic(), error(Reason.NO_QUORUM, "the first"), last, repeats=True)
+    status, problem = refused(Traffic(), last, is_repeated=True)
 
-    assert caught.value.code() is errors.code_of(last)
-    assert error_of(caught.value).message == "the last"
-    assert error_of(caught.value).outcome == outcome
+    assert status.code == errors.code_of(last).value[0]
+    assert (problem.message, problem.outcome) == ("the last", outcome)
 
 
 def test_a_write_whose_repeat_would_be_refused_is_not_repeated() -> None:
     """Otherwise the caller would see an error about a missing request id instead of the original one."""
-    once = pb.Put(if_absent=True)
-    lost = error(Reason.NO_QUORUM, "the first")
+    once = pb.PutRequest(key=KEY, put=pb.Put(if_absent=True)).SerializeToString()
+    named = once + pb.PutRequest(request_id=NAME).SerializeToString()
 
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        call(Traffic(), lost, repeats=True, request=pb.PutRequest(key=PUT.key, put=once))
-    named = call(Traffic(), lost, repeats=True, request=pb.PutRequest(key=PUT.key, put=once, request_id=NAME))
+    status, problem = refused(Traffic(), error(Reason.NO_QUORUM, "m"), data=once)
 
-    problem = error_of(caught.value)
     assert (problem.reason, problem.outcome) == (Reason.NO_QUORUM, Outcome.REFUSED)
-    assert named.revision == 1
-
-
-@pytest.mark.parametrize("method", ["Put", "Unknown"])
-def test_a_refused_call_is_freed_without_the_garbage_collector(method):
-    """It holds the request and gRPC's buffers."""
-    gc.collect()
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
-        with pytest.raises(grpc.RpcError):
-            call(Traffic(), error(Reason.BUSY, "later"), method=method)
-        gc.collect()
-        assert not [each for each in gc.garbage if type(each) is grpc.aio.AbortError]
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
+    assert NO_REPEAT[0] in status.trailers
+    assert NO_REPEAT[0] not in refused(Traffic(), error(Reason.NO_QUORUM, "m"), data=named)[0].trailers
+    assert serve(Traffic(), None, data=named, is_repeated=True)

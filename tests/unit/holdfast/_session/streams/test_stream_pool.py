@@ -109,7 +109,7 @@ def test_a_new_node_at_an_old_address_is_recognised():
 
 def test_a_slow_welcome_causes_no_new_connection(monkeypatch):
     """The node has accepted the connection. Starting over would only add load."""
-    monkeypatch.setattr("holdfast._session.streams.stream.CONNECT_S", 0.2)
+    monkeypatch.setattr("holdfast._shared.link.link.CONNECT_S", 0.2)
     monkeypatch.setattr("holdfast._session.streams.stream.BACKLOG_S", 0.01)
     monkeypatch.setattr(stream_pool, "STAGGER_S", 0.01)
 
@@ -145,7 +145,7 @@ def test_calls_do_not_wait_for_a_slow_welcome(monkeypatch):
 @pytest.mark.parametrize("hint", ["new address", "old address"])
 def test_a_moved_leader_is_found_while_its_old_address_is_silent(monkeypatch, hint):
     """The hint of a follower is enough: no attempt to connect has to time out."""
-    monkeypatch.setattr(stream, "CONNECT_S", 600)
+    monkeypatch.setattr("holdfast._shared.link.link.CONNECT_S", 600)
     monkeypatch.setattr(stream, "BACKLOG_S", 600)
     monkeypatch.setattr(channels, "OPTIONS", (("grpc.min_reconnect_backoff_ms", 600_000),))
 

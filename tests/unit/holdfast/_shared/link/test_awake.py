@@ -4,8 +4,7 @@ import asyncio
 
 import holdfast
 import pytest
-from holdfast._session.streams import stream
-from holdfast._shared.link import awake
+from holdfast._shared.link import awake, link
 
 from tests import counted_time
 from tests.unit.holdfast.scripted_node import ScriptedCluster
@@ -30,7 +29,7 @@ def test_a_wait_ends_after_its_limit():
 
 def test_a_program_that_blocks_its_loop_blames_no_node(monkeypatch):
     """Its calls reach the leader, although every timer was due before the connection was complete."""
-    monkeypatch.setattr(stream, "CONNECT_S", 0.25)
+    monkeypatch.setattr(link, "CONNECT_S", 0.25)
 
     async def run():
         cluster = ScriptedCluster(2)

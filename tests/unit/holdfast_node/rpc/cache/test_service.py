@@ -3,27 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import json
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import grpc
 import pytest
 from google.protobuf.json_format import ParseDict
 from holdfast.errors import HoldfastError, Reason
-from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import placement_pb2 as placement
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
-from holdfast_node.monitoring.metrics import Traffic
-from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
-from holdfast_node.node.shard_routing import Routing
-from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc.cache.service import CacheService
+from holdfast_node import limits
+from holdfast_node.node.forwarder import FORWARDED_KEY
+from holdfast_node.requests.call import Call, StatusError
 
 from tests.one_node import config_of, error_of, free_ports, led, one_node
 
@@ -176,14 +174,12 @@ def test_any_node_answers_a_unary_call(tmp_path: Path) -> None:
             followers = [i for i in range(3) if i + 1 != leader]
             put = await stubs[followers[0]].Put(pb.PutRequest(key=KEY, value_text="v"))
             values = [(await stub.Get(pb.GetRequest(key=KEY))).item.value for stub in stubs]
-            code, problem = await refusal(
-                stubs[followers[1]].Put(pb.PutRequest(key=KEY), metadata=((FORWARDED_KEY, "1"),))
+            of_old_node = await stubs[followers[1]].Put(
+                pb.PutRequest(key=KEY), metadata=((FORWARDED_KEY, "1"),)
             )
 
-            assert put.header.node == leader
+            assert put.header.node == of_old_node.header.node == leader
             assert values == [b"v"] * 3
-            assert (code, problem.reason) == (grpc.StatusCode.UNAVAILABLE, Reason.NOT_LEADER)
-            assert problem.leader == nodes[leader - 1]["address"]
 
     asyncio.run(main())
 
@@ -264,24 +260,60 @@ def test_a_write_under_a_request_id_takes_effect_once(tmp_path: Path) -> None:
     on_node(tmp_path, scenario)
 
 
-class Repeated:
-    """The context of a call that a gRPC client has repeated by itself.
+def test_a_repeat_by_the_grpc_client_needs_a_request_id(tmp_path: Path) -> None:
+    """Otherwise a write could count twice. The port recognises the repeat by gRPC's own header."""
+    policy = {
+        "maxAttempts": 2,
+        "initialBackoff": "0.01s",
+        "maxBackoff": "0.01s",
+        "backoffMultiplier": 1,
+        "retryableStatusCodes": ["FAILED_PRECONDITION"],
+    }
+    options = [("grpc.service_config", json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": policy}]}))]
+    request = pb.CompareAndSetRequest(key=KEY, compare_and_set=pb.CompareAndSet(revision=99))
 
-    Clients cannot set this key directly.
-    """
+    async def main() -> Any:
+        config = config_of(tmp_path)
+        async with (
+            one_node(config) as channel,
+            grpc.aio.insecure_channel(config.address, options) as repeating,
+        ):
+            await led(channel)
+            return (await refusal(CacheStub(repeating).CompareAndSet(request)))[1]
 
-    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        return (("grpc-previous-rpc-attempts", "1"),)
+    problem = asyncio.run(main())
+
+    assert (problem.field, problem.outcome) == ("request_id", Outcome.UNKNOWN)
 
 
-def test_a_repeat_by_the_grpc_client_needs_a_request_id() -> None:
-    """Otherwise an increment could count twice."""
-    served = NodeContext("test", 1, Routing[Any](ShardMap(0, ())), Traffic(), lambda: 0.0, lambda: 0, str)
-    details = SimpleNamespace(method="/holdfast.v1.Cache/Increment")
-    handler = CacheService(served, Forwarder()).handler().service(details)  # type: ignore[arg-type]
-    request = pb.IncrementRequest(key=KEY, increment=pb.Increment(by=5))
+def test_refused_calls_are_freed_without_the_garbage_collector(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They hold their requests and the port's buffers, so a flood would cause long pauses."""
+    nowhere = pb.Key(namespace="nope", key=b"k")
 
-    with pytest.raises(HoldfastError) as caught:
-        asyncio.run(handler.unary_unary(request, Repeated()))  # type: ignore[union-attr, arg-type]
+    async def main() -> list[str]:
+        async with one_node(config_of(tmp_path)) as channel:
+            await led(channel)
+            stub: Any = CacheStub(channel)
+            gc.collect()
+            gc.set_debug(gc.DEBUG_SAVEALL)
+            await refusal(channel.unary_unary("/holdfast.v1.Cache/Putt")(b""))
+            await refusal(stub.Get(pb.GetRequest()))
+            await refusal(stub.Get(pb.GetRequest(key=nowhere)))
+            await refusal(stub.Put(pb.PutRequest(key=nowhere)))
+            await refusal(stub.Put(pb.PutRequest(key=KEY, put=pb.Put(if_revision=99))))
+            with monkeypatch.context() as patch:
+                patch.setattr(limits, "NODE_IN_FLIGHT_BYTES_MAX", 0)
+                await refusal(stub.Get(pb.GetRequest(key=KEY)))
+                await refusal(stub.Put(pb.PutRequest(key=KEY)))
+            await led(channel)
+            gc.collect()
+            kinds = (Call, StatusError, HoldfastError, grpc.aio.AbortError)
+            return [repr(each) for each in gc.garbage if isinstance(each, kinds)]
 
-    assert (caught.value.field, caught.value.outcome) == ("request_id", Outcome.UNKNOWN)
+    try:
+        assert asyncio.run(main()) == []
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()

@@ -430,3 +430,36 @@ def test_a_node_announces_its_shutdown(tmp_path: Path) -> None:
             return response
 
     assert asyncio.run(main()).goodbye
+
+
+def test_answers_repeat_the_tag_of_their_frame(tmp_path: Path) -> None:
+    """So frames with the same sequences can be told apart, also if one is refused."""
+
+    async def scenario(call: Any, welcome: pb.Welcome) -> None:
+        await stamped(call, welcome)
+        await call.write(frame(get(2, b"k"), tag=7))
+        await call.write(frame(get(2, b"k"), tag=8, session=b"short"))
+        fields: dict[int, str] = {}
+        while len(fields) < 2:
+            fields |= {each.tag: each.results[0].error.field for each in (await call.read()).answers}
+
+        assert welcome.takes_tags
+        assert fields == {7: "", 8: "session"}
+
+    on_stream(tmp_path, scenario)
+
+
+def test_the_session_of_a_frame_replaces_that_of_the_stream(tmp_path: Path) -> None:
+    """A write counts once in each session. Naming the stream's own session changes nothing."""
+
+    async def scenario(call: Any, welcome: pb.Welcome) -> None:
+        until = await stamped(call, welcome)
+        add = pb.Operation(sequence=2, key=b"n", not_after_ms=until, increment=pb.Increment(by=1))
+        numbers = []
+        for session in (b"", b"x" * 16, SESSION, b"x" * 16):
+            await call.write(frame(add, session=session))
+            numbers.append((await results_of(call, 1))[2].number)
+
+        assert numbers == [1, 2, 1, 2]
+
+    on_stream(tmp_path, scenario)

@@ -2,13 +2,14 @@
 
 import asyncio
 
-from holdfast_node.rpc.device_port.backlog import FIRST_CALL_S, PATIENCE, WAITING_BYTES_MAX, WINDOW, Backlog
+from holdfast_node.limits import WAIT_SHARE
+from holdfast_node.rpc.device_port.backlog import FIRST_CALL_S, WAITING_BYTES_MAX, WINDOW, Backlog
 
 
 def test_a_crowd_waits_in_order_or_is_told_when_to_return():
     """The node never has more than the window, and calls that are cancelled at any step lose no place."""
     backlog, inside, order, sizes = Backlog(lambda: 0.0), set(), [], []
-    room = int(PATIENCE * 40 / FIRST_CALL_S)
+    room = int(WAIT_SHARE * 40 / FIRST_CALL_S)
 
     async def call(number, tasks):
         await backlog.enter(40)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -18,6 +19,7 @@ from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
 from holdfast_node.placement.cluster import Refusal
+from holdfast_node.requests.call import Call
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -226,7 +228,7 @@ class Peer:
         if self.drops:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "connection reset")
         if self.problem is not None:
-            await context.abort(errors.code_of(self.problem), "m", errors.trailers(self.problem))
+            await context.abort(errors.code_of(self.problem), "m", errors.status_of(self.problem).trailers)
         return pb.GetPlanningResponse(planning=pb.Planning(plans_max=self.number))
 
     @asynccontextmanager
@@ -254,7 +256,7 @@ def sent_on(
     silent: tuple[Peer, ...] = (),
     apart: tuple[Peer, ...] = (),
     verb: str = "GetPlanning",
-    metadata: tuple[tuple[str, str], ...] = (),
+    is_forwarded: bool = False,
     controller: Any = None,
 ) -> Any:
     """Asks node 9, which does not lead. Its placement group is on the peers."""
@@ -268,6 +270,8 @@ def sent_on(
     )
     served: Any = SimpleNamespace(
         address_of=lambda node: addresses.get(node, ""),
+        node=9,
+        now=time.monotonic,
         wall_ms=lambda: 0,
         is_connected=lambda node: node not in {peer.number for peer in apart},
     )
@@ -280,9 +284,9 @@ def sent_on(
                 if peer not in silent:
                     await stack.enter_async_context(peer.serving())
             handler: Any = PlacementAdmin(served, core, LeaderCalls(served, core, forwarder)).handlers()[verb]
-            request = handler.request_deserializer(b"")
-            context = SimpleNamespace(invocation_metadata=lambda: metadata, time_remaining=lambda: None)
-            return await handler.unary_unary(request, context)
+            caller: Any = SimpleNamespace(vouched=lambda: "ann:1")
+            call = Call(caller, time.monotonic(), 30, is_forwarded=is_forwarded)
+            return await handler(getattr(pb, f"{verb}Request")(), call)
 
     return asyncio.run(main())
 
@@ -358,14 +362,14 @@ def test_a_forwarded_call_is_not_forwarded_again() -> None:
     peer = Peer(1)
 
     with pytest.raises(HoldfastError) as caught:
-        sent_on([peer], leader=1, metadata=((FORWARDED_KEY, "1"),))
+        sent_on([peer], leader=1, is_forwarded=True)
 
     assert (caught.value.reason, caught.value.leader, peer.asked) == (Reason.NOT_LEADER, peer.address, 0)
 
 
 def test_an_unreachable_placement_group_is_reported() -> None:
     """The error names the nodes of the placement group."""
-    with pytest.raises(HoldfastError, match="it is on nodes"):
+    with pytest.raises(HoldfastError, match="placement group is on nodes"):
         sent_on([])
 
 
@@ -381,7 +385,7 @@ def test_a_command_after_the_seal_is_forwarded() -> None:
     assert sent_on([peer], verb="SetPlanning", controller=sealed).planning.plans_max == 1
 
     with pytest.raises(HoldfastError) as caught:
-        sent_on([peer], verb="SetPlanning", controller=sealed, metadata=((FORWARDED_KEY, "1"),))
+        sent_on([peer], verb="SetPlanning", controller=sealed, is_forwarded=True)
     assert (caught.value.reason, peer.asked) == (Reason.NOT_LEADER, 1)
 
 
