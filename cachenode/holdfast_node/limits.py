@@ -1,8 +1,7 @@
-"""All limits of a node, each with its unit and reason, and assertions about how they relate.
+"""The limits that clients meet or replicas share, each with its unit and reason, and how they relate.
 
 Invariants:
-- Every queue, table and message has a limit here. The comment says what happens when it is reached; nothing
-  hangs and no connection is dropped because of one.
+- The comment says what happens when a limit is reached; nothing hangs because of one.
 - Replicas apply entries by the limits of entries, exactly once and state. Changing one of these needs a new
   `commands.VERSION`; otherwise replicas of two releases would differ.
 
