@@ -106,6 +106,7 @@ class Answers:
             self._unsent.hold(self, size_bytes, self._context.now())
         if self._ticket is not None and self._ticket.granted:
             self._leave_queue()
+        self._renew_ticket()
 
     def release(self) -> None:
         """Releases the memory of the last response."""

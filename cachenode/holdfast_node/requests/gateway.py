@@ -8,7 +8,7 @@ Every write has an identity (session, sequence): the caller's request id, or one
 session. A shard applies each identity once, so a write can be retried after an unknown outcome.
 
 Invariants:
-- A request ends once, by its own deadline. The others in its batch neither shorten nor extend it.
+- A request ends once, by its own deadline. A shorter one in its batch does not affect it.
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
   unknown outcome.
 - Only operations of the same caller share a batch.
@@ -149,13 +149,14 @@ class Gateway:
         self._executor.check(caller, namespace, request.op)
         shard = self._locate(request)
         address = self._choose(request, shard)
+        left_ms = max(0, int(1000 * (request.call.deadline - context.now())))
         if self._may_stamp(request):
-            left_ms = max(0, int(1000 * (request.call.deadline - context.now())))
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
             request.data, request.op = restamped(operation, request.op, not_after_ms)
         op = request.op
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
-        kind = "read" if op.level else answers_values(op)
+        # So are hurried ones: the shard decides by the batch's deadline whether a write would wait too long.
+        kind = None if op.level else (answers_values(op), left_ms.bit_length())
         key = address, namespace, session, token, kind, (who := caller.batch_key(namespace))
         batch = self._open.get(key)
         if (

@@ -120,7 +120,9 @@ class PeerLink(Link):
             self._wake_up()
 
     def _has_frame(self) -> bool:
-        return self.ready and bool(self._waiting) and self._in_flight < self._window
+        # Without tags, two calls with one request id cannot be told apart. One place stays free for a ping.
+        frames_max = max(1, self._window - 1) if self.session == self._owner.session else 1
+        return self.ready and bool(self._waiting) and self._in_flight < frames_max
 
     def _pack(self) -> bytes:
         if not self._has_frame():
@@ -150,8 +152,7 @@ class PeerLink(Link):
             owner.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * owner.now())
         self._takes_tags = welcome.takes_tags
         if self.session != owner.session:
-            # Two calls with one request id have the same sequence, and no tag tells their answers apart.
-            self._window, self.target = 1, None
+            self.target = None  # it is not used for long
         for batch in self._take_waiting():
             self.push(batch)
         self._close_if_unused()

@@ -23,7 +23,7 @@ from holdfast._shared.any_node import call_any
 from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
-from holdfast_raft.errors import NoQuorum, NotLeader, RaftError, Stopped, Unknown
+from holdfast_raft.errors import DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Unknown
 
 from holdfast_node.node.forwarder import METHODS, Forwarder
 from holdfast_node.node.node import NodeCore
@@ -192,7 +192,8 @@ class LeaderCalls:
             result = await result_of(partial(leading.controller.replica.propose, command))
         if isinstance(result, RaftError):
             outcome = Outcome.UNKNOWN if isinstance(result, Unknown) else Outcome.REFUSED
-            reason = Reason.LEADERSHIP_LOST if outcome is Outcome.UNKNOWN else Reason.NO_QUORUM
+            refused_for = Reason.DISK_FULL if isinstance(result, DiskFull) else Reason.NO_QUORUM
+            reason = Reason.LEADERSHIP_LOST if outcome is Outcome.UNKNOWN else refused_for
             raise error(reason, f"the placement group: {result}", outcome=outcome)
         if isinstance(result, Refusal):
             raise placement_convert.refusal(result)

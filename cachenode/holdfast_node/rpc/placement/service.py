@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Protocol
 
-from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import map_message, shard_message
-from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import placement_pb2 as pb
@@ -35,13 +34,6 @@ from holdfast_node.shard.figures import ShardFigures
 
 HOT_KEYS_MAX = 1000
 TRANSFER_MS_DEFAULT = 5000
-_ONCE = Policy(
-    waits_out_busy=False,
-    repeats_unknown=False,
-    no_quorum_patience_ms=0,
-    election_patience_ms=0,
-    silence_patience_ms=0,
-)
 
 _ROLES = {
     Role.FOLLOWER: pb.ReplicaStatus.ROLE_FOLLOWER,
@@ -178,9 +170,7 @@ class PlacementService:
             placement=[message for message, _ in placement],
         )
 
-    async def transfer_leader(
-        self, request: pb.TransferLeaderRequest, call: Call
-    ) -> pb.TransferLeaderResponse:
+    async def transfer_leader(self, request: pb.TransferLeaderRequest, call: Call) -> Any:
         """Transfers a leadership. Only the leader can do that, so other nodes forward the call to it."""
         try:
             return await self._transfer(request)
@@ -190,14 +180,15 @@ class PlacementService:
                 raise
         headers = self._forwarder.forwarding(call.caller.vouched())
         timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
-
-        async def send(address: str, left_s: float) -> Any:
-            return await self._forwarder.ask(
-                address, "TransferLeader", request, left_s, metadata=headers, is_write=True
-            )
-
-        answer: pb.TransferLeaderResponse = await call_any([leader], send, _ONCE, timeout_s, is_write=True)
-        return answer
+        ask = partial(
+            self._forwarder.ask, name="TransferLeader", request=request, timeout_s=timeout_s, metadata=headers
+        )
+        try:
+            return await ask(leader, is_write=True)
+        except HoldfastError as refusal:  # the map's leader is often outdated
+            if refusal.reason is not Reason.NOT_LEADER or refusal.leader in ("", leader):
+                raise
+            return await ask(refusal.leader, is_write=True)
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
         """The address of a node that serves the shard, preferably of its leader. Empty if unknown."""

@@ -29,6 +29,9 @@ from holdfast.errors import HoldfastError, Reason
 CONNECT_S: Final = 2.0  # to connect; multiplied by PeerLiveness.slack after failures
 # To receive the welcome of a node that has accepted the connection: it is alive, but busy with other clients.
 WELCOME_S: Final = 20.0
+# A ping waits behind a large frame. So the node's time to answer begins when that has left, or after SEND_S.
+LARGE_FRAME_BYTES: Final = 128 << 10
+SEND_S: Final = 2.0
 # To move to the direct path, a busy link holds back its frames for at most this long, and this often.
 MOVE_HOLD_S: Final = 0.1
 MOVE_EVERY_S: Final = 2.0
@@ -69,6 +72,7 @@ class Link(ABC):
         self._wake: asyncio.Future[None] | None = None
         self._pause: asyncio.TimerHandle | None = None  # wakes the writer
         self._must_ping = False
+        self._sending_until = 0.0
         self._window = 1  # frames that may be unanswered
         self._in_flight = 0
         self._check_timer: asyncio.TimerHandle | None = None
@@ -202,8 +206,11 @@ class Link(ABC):
             if self._must_ping:
                 self._must_ping = False
                 await rpc.write(wire.PING)
+            if len(frame) > LARGE_FRAME_BYTES:
+                self._sending_until = self._loop.time() + SEND_S
             if frame:
                 await rpc.write(frame)
+                self._sending_until = 0.0
 
     def _may_write(self) -> bool:
         if self._must_ping or (self._direct and not self._in_flight):
@@ -297,7 +304,10 @@ class Link(ABC):
         self._check_timer = None
         if not self._in_flight and not self.liveness.is_probed:
             return
-        action = self.liveness.check(self._loop.time())
+        now = self._loop.time()
+        if now < self._sending_until:
+            self.liveness.expect_answer(now)
+        action = self.liveness.check(now)
         if action.failure:
             self.is_unreachable = True
             self.abandon(action.failure)
