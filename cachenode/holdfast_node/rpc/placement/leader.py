@@ -124,7 +124,13 @@ class LeaderCalls:
             silence_patience_ms=patience_ms,
         )
         left_s = call.deadline - self._context.now()
-        return await call_any(self._addresses, send, policy, left_s, is_write=name not in _READS)
+        try:
+            return await call_any(self._addresses, send, policy, left_s, is_write=name not in _READS)
+        except HoldfastError as failure:
+            if failure.reason is not Reason.NOT_LEADER:
+                raise
+            message = f"no leader is elected; {where}: start a majority of them"
+            raise error(Reason.NO_QUORUM, message, outcome=failure.outcome) from None
 
     async def _act(self, act: Act, message: Any, call: Call) -> Any:
         leading = await self.confirmed(call)
