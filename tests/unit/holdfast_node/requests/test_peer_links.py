@@ -213,6 +213,26 @@ def test_a_slow_node_that_lives_is_waited_for() -> None:
     assert len(peer.frames) == 1
 
 
+def test_a_slow_node_without_tags_is_pinged_too() -> None:
+    """The link of a request id carries one frame at a time, but its pings must leave."""
+    peer = Peer(pongs=3, takes_tags=False)
+
+    assert with_peer(peer, lambda node: put(node, name=NAME)) == 7
+    assert len(peer.frames) == 1
+
+
+def test_a_ping_has_room_behind_any_number_of_frames() -> None:
+    """A node reads nothing while its window is full, so a link that filled it would be given up."""
+    peer = Peer(pongs=3)
+    names = [pb.RequestId(session=bytes([n]) * 16, sequence=1, not_after_ms=STAMP_MS) for n in range(70)]
+
+    async def scenario(node: Node) -> Any:
+        return await asyncio.gather(*(put(node, name=name) for name in names))
+
+    assert with_peer(peer, scenario) == [7] * 70
+    assert len(peer.sessions) == 1
+
+
 async def first_loss(node: Node) -> tuple[list[bool], bool]:
     """Which frames were sent when the first link failed, and whether its node is remembered as silent."""
     lost: asyncio.Queue[RequestBatch] = asyncio.Queue()
