@@ -314,18 +314,32 @@ def test_a_short_deadline_neither_fails_nor_shortens_the_others() -> None:
 
     async def main() -> None:
         node = peers.serve(shard(9, 2))
-        short, long = node.call(1), node.call(20)
+        short, long = node.call(4.5), node.call(8)
         first, second = (asyncio.create_task(outcome_of(node.ask(PUT, call))) for call in (short, long))
 
         assert await first == (Reason.DEADLINE, Outcome.UNKNOWN)
-        assert short.deadline <= node.context.now() < short.began + 1
+        assert short.deadline <= node.context.now() < short.began + 4.5
         assert (await second).result.revision == 5
         assert [(batch.deadline, count) for batch, count in peers.frames] == [(long.deadline, 2)]
         assert node.in_flight == (0, 0)
 
     counted_time.run(main())
     soon, late = (pb.Operation.FromString(data).not_after_ms for _, data in peers.sent)
-    assert late - soon == pytest.approx(19_000, abs=1)
+    assert late - soon == pytest.approx(3500, abs=1)
+
+
+def test_a_hurried_write_does_not_share_the_batch_of_a_patient_one() -> None:
+    """The shard would let it wait by the later deadline, so it could end as unknown instead of refused."""
+    peers = Peers({2: [DONE]})
+
+    async def main() -> None:
+        node = peers.serve(shard(9, 2))
+        calls = node.call(1), node.call(20)
+        await asyncio.gather(*(node.ask(PUT, call) for call in calls))
+
+        assert [batch.deadline for batch, _ in peers.frames] == [call.deadline for call in calls]
+
+    counted_time.run(main())
 
 
 def test_two_calls_with_one_request_id_in_a_turn_take_effect_once() -> None:
