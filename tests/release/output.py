@@ -24,9 +24,9 @@ import grpc
 import pytest
 from click.testing import CliRunner, Result
 
+from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually
 from tests.release import protocol_surface
-from tests.release.dev_ports import free_base_port
 from tests.unit.holdfast_cli.console import Console
 
 Described = dict[str, Any]
