@@ -24,8 +24,33 @@ MIB: Final = 1024 * 1024
 # Other nodes connect to a node at its gRPC port + this number (decision 0008).
 PEER_PORT_ABOVE: Final = 10_000
 GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
-# The default port of the direct path is so far above the gRPC port.
-DIRECT_PORT_ABOVE: Final = 5_000
+
+# ---- connections and calls (docs/reference/limits.md says what a client sees) --------------------------
+
+# Connections and their calls are checked at this interval. A silent one is pinged at the second check and
+# closed at the fourth, so a client that has vanished is noticed within 14 s.
+CHECK_S: Final = 3.5
+# For the TLS handshake and the first message of the protocol.
+PREFACE_S: Final = 10.0
+# Checks for which an incomplete request may get no byte, and a finished response may stay untaken.
+REQUEST_CHECKS_MAX: Final = 3
+RESPONSE_CHECKS_MAX: Final = 17
+# Calls at a time on one connection. A client keeps further ones waiting.
+STREAMS_MAX: Final = 10_000
+# Calls at a time on all connections. Beyond it: REFUSED_STREAM.
+NODE_CALLS_MAX: Final = 100_000
+# The values of a call's headers. Beyond it: RESOURCE_EXHAUSTED. Beyond the second, GOAWAY.
+HEADER_BYTES_MAX: Final = 16 * KIB
+HEADER_BLOCK_BYTES_MAX: Final = 128 * KIB
+# Pings and settings between two checks, without a finished call between them. Beyond it: GOAWAY.
+PINGS_MAX: Final = 10_000
+# Cancelled calls of one connection, after a burst of twice STREAMS_MAX. Beyond it: GOAWAY.
+RESETS_A_SECOND_MAX: Final = 10_000
+DEVICE_MESSAGE_BYTES_MAX: Final = 256 * KIB
+# Requests that are incomplete, unread or being served. Each is copied a few times. Beyond it: BUSY.
+NODE_RECEIVED_BYTES_MAX: Final = 96 * MIB
+# Responses that wait for their clients. Beyond it the connection with the most is closed.
+NODE_UNTAKEN_BYTES_MAX: Final = 192 * MIB
 
 # ---- one operation (refused INVALID, the field is named) ---------------------------------------------
 
@@ -90,9 +115,11 @@ RESPONSE_BYTES: Final = MIB
 # A response up to this size is sent without waiting for room. This is the smallest window of an HTTP/2
 # stream, so it leaves immediately, even to a client that does not read.
 RESPONSE_FREE_BYTES: Final = 64 * KIB
+# The same for a unary call. It is smaller, because a connection has thousands of them at a time.
+UNARY_FREE_BYTES: Final = 8 * KIB
 # Encoded responses of all streams that their connections have not taken yet. Clients that have stopped
-# reading may hold the same amount again. gRPC keeps copies, so either takes nearly three times as much
-# memory. A stream sends one response at a time, so this is enough for 64 large readers.
+# reading may hold the same amount again.
+# A stream sends one response at a time, so this is enough for 64 large readers.
 NODE_UNSENT_BYTES_MAX: Final = 64 * MIB
 # Values that outstanding writes will return. They are produced when the write is applied, whether or not the
 # client reads. Beyond it: BUSY, and the write is not proposed.

@@ -40,11 +40,10 @@ from holdfast_node.limits import PEER_PORT_ABOVE
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.pages import Page
-from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.network.direct_port import DirectPort
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
+from holdfast_node.network.server import Server
 from holdfast_node.node import addresses as address_book
 from holdfast_node.node import initial_cluster, outdated_copy
 from holdfast_node.node.access_sync import AccessSync, stored_table
@@ -59,7 +58,6 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.backup.service import BackupService
 from holdfast_node.rpc.cache.service import CacheService
-from holdfast_node.rpc.device_port.supervisor import DevicePort
 from holdfast_node.rpc.devices_service import DevicesService
 from holdfast_node.rpc.handlers import Handlers
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
@@ -152,6 +150,7 @@ class NodeParts:
         )
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
+        self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
 
     def _open_gate(self) -> None:
@@ -354,10 +353,8 @@ class NodeParts:
         config, context = self.config, self._context
         leader = LeaderCalls(context, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
-        for_devices = [
-            *DevicesService(context, self._core, self._gateway, self._forwarder).methods(),
-            *health_service.methods(self._health),
-        ]
+        devices = DevicesService(context, self._core, self._gateway, self._forwarder)
+        for_devices = [*devices.methods(), *health_service.methods(self._health)]
         methods = [
             *for_devices,
             *self._cache.methods(),
@@ -367,16 +364,13 @@ class NodeParts:
             *BackupService(context, self._core, access).methods(),
             *reflection.methods(),
         ]
-        server = grpc_port.server(config, context, Handlers(context, config, methods))
+        handlers = Handlers(context, config, methods), Handlers(context, config, for_devices)
+        for part in (devices, *handlers, self._server):
+            self._stack.push_async_callback(part.close)
+        self._server.open(*handlers, partial(self._cache.stream, is_direct=True))
         if config.direct:
-            direct = DirectPort(config, context, self._tls, partial(self._cache.stream, is_direct=True))
-            self._stack.push_async_callback(direct.close)
-            context.direct_address = direct.open()
-        await self._stack.enter_async_context(grpc_port.serving(server, config, self._tls))
-        if config.device_port:
-            port = DevicePort(config, self._tls, context, Handlers(context, config, for_devices))
-            await self._stack.enter_async_context(port.serving())
-            self._node.port_warnings = port.warnings
+            host, _, port = config.advertise.rpartition(":")
+            context.direct_address = f"{host}:{config.direct_port or port}"
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
@@ -410,11 +404,15 @@ class NodeParts:
     # ---- shutdown -----------------------------------------------------------------
 
     async def retire(self) -> None:
-        """Refuses new work, informs clients, transfers leaderships and stops the groups."""
-        self._context.closing = self._node.closing = True
+        """Sends clients to other nodes, transfers leaderships and stops the groups.
+
+        Calls that clients have sent before they learn of it are still served.
+        """
+        self._node.closing = True
         self._health.report()
         self._cache.say_goodbye()
-        await self._node.give_up_leaderships(TRANSFER_S)
+        await asyncio.gather(self._node.give_up_leaderships(TRANSFER_S), self._server.drain())
+        self._context.closing = True
         # Waiting calls fail now; their responses are sent while the gRPC server stops.
         self._driver.close()
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
 from holdfast.errors import HoldfastError
@@ -57,7 +57,6 @@ class NodeStats:
     ) -> None:
         self._tls = tls
         self._gate = gate
-        self.port_warnings: Callable[[], list[str]] = list
         self._is_insecure = bool(config.exposed())
         self._config = config
         self._version = version
@@ -156,7 +155,6 @@ class NodeStats:
                 *([INSECURE] if self._is_insecure else ()),
                 *(self._tls.warnings() if self._tls else ()),
                 *self._gate.warnings(),
-                *self.port_warnings(),
             ),
         )
 

@@ -39,10 +39,10 @@ from holdfast_node.data_directory import (
     shape_of,
 )
 from holdfast_node.monitoring import health
-from holdfast_node.network import grpc_port
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
+from holdfast_node.network.server import check_free
 from holdfast_node.node import joining
 from holdfast_node.node_parts import NodeParts, forwarder_of
 from holdfast_node.node_stats import INSECURE
@@ -148,7 +148,7 @@ async def _started(
     if joined is not None:
         directory.save_metadata(node_messages.encode(joined.news))
     tls = NodeCertificates(config) if config.tls is not None else None
-    grpc_port.check_free(config.address)
+    check_free(config.address)
     http = HttpServer(health.starting_pages(), tls)
     stack.push_async_callback(http.close)
     await http.start(*split_address("http_address", config.http_address))

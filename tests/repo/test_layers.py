@@ -97,6 +97,7 @@ STOPS_AT = {
     "rich": ("holdfast_cli", "holdfast_cli.*"),
     "jsonschema_rs": ("holdfast._shared.documents.schema",),
     "fsspec": ("holdfast_cli.backup.store",),
+    "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*",),
     "cryptography": ("holdfast_cli.certs.authority",),
     "prompt_toolkit": ("holdfast_cli.shell.*",),
@@ -104,7 +105,6 @@ STOPS_AT = {
         "holdfast_cli.bench.worker",  # if it is installed
         "holdfast_node.server",
         "holdfast_node.__main__",
-        "holdfast_node.rpc.device_port.__main__",
         "holdfast_chaos.cli",
         "holdfast_chaos.node.__main__",
     ),

@@ -7,7 +7,6 @@ from dataclasses import replace
 from holdfast_node.config.addresses import check_grpc_address, peer_address, split_address
 from holdfast_node.config.node_config import Config
 from holdfast_node.config.problems import ConfigError
-from holdfast_node.limits import DIRECT_PORT_ABOVE
 
 
 def of_host(config: Config) -> list[Config]:
@@ -19,7 +18,7 @@ def of_host(config: Config) -> list[Config]:
         check_grpc_address("processes", node.address)
         addresses = (node.address, node.http_address, peer_address(node.address, node.peer_port))
         ports = [split_address("processes", address)[1] for address in addresses]
-        ports += [node.direct_port or ports[0] + DIRECT_PORT_ABOVE] * node.direct
+        ports += [node.direct_port] if node.direct and node.direct_port else []
         ports += [node.device_port] if node.device_port else []
         twice = used.intersection(ports) or (ports[:1] if node.join and node.advertise in listed else ())
         if twice:

@@ -81,8 +81,8 @@ SETTINGS: tuple[Setting, ...] = (
         "device_port",
         int,
         0,
-        "A second gRPC port, for the service Devices alone. It has a process of its own, so other callers do"
-        " not wait behind a returning fleet. Default: none.",
+        "A second gRPC port, for the service Devices alone. It pings rarely, and other callers do not"
+        " wait behind the fleet on it. Default: none.",
         0,
         65_535,
     ),
@@ -90,7 +90,8 @@ SETTINGS: tuple[Setting, ...] = (
         "direct_port",
         int,
         0,
-        "Port of the direct path, on the host of `address`. Default: the gRPC port + 5000, if it is free.",
+        "A further port on the host of `address`, which clients are told to use for the direct path. Default:"
+        " the gRPC port.",
         0,
         65_535,
     ),
@@ -134,7 +135,7 @@ SETTINGS: tuple[Setting, ...] = (
         "connections_max",
         int,
         100_000,
-        "Maximum number of gRPC connections, and of direct ones; fewer if the limit for open files requires"
+        "Maximum number of connections of clients, over all ports; fewer if the limit for open files requires"
         " it. Further ones are closed.",
         16,
         10_000_000,

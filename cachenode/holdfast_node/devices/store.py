@@ -38,8 +38,8 @@ class ClusterStore:
     def __init__(self, shared: Shared, namespace: str, call: Call) -> None:
         self._context, self._gateway, self._schemas, self._large = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace)
-        self._began, self._is_large = self._context.now(), False
-        self._deadline = call.deadline
+        self._call, self._began, self._deadline = call, call.began, call.deadline
+        self._is_large = False
         self.now_ms = self.elapsed_ms = 0
 
     @contextlib.asynccontextmanager
@@ -69,7 +69,7 @@ class ClusterStore:
     async def ask(self, operation: pb.Operation) -> pb.Result:
         step = Call(self._caller, self._context.now())  # the memory of its answer is released after it
         step.deadline = self._deadline
-        if step.deadline <= step.began:
+        if step.deadline <= step.began or self._call.is_over:
             raise error(Reason.DEADLINE, "the deadline passed while other calls changed the document")
         try:
             answers, result = await self._gateway.ask(Asked(self._namespace, operation), step)

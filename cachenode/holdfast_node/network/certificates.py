@@ -35,6 +35,7 @@ class _Loaded(NamedTuple):
     credentials: Credentials
     for_peers: ssl.SSLContext
     for_http: ssl.SSLContext
+    for_clients: ssl.SSLContext
     valid_from: float
     valid_until: float
 
@@ -49,7 +50,7 @@ class NodeCertificates:
         self.settings = tls = config.tls
         self.accepts_plaintext = tls.mode != "require"
         self.dials_tls = tls.mode != "allow"
-        self._loaded: _Loaded  # replaced as a whole: threads of gRPC read it
+        self._loaded: _Loaded  # replaced as a whole: a thread reloads it
         try:
             self._files = CredentialFiles(Tls(tls.ca_file, tls.cert_file, tls.key_file), self._adopt)
         except CredentialsError as problem:
@@ -69,7 +70,13 @@ class NodeCertificates:
             raise CredentialsError("cert", f"{name} {objection}")
         for_http.load_verify_locations(files.paths["cert"])  # lists the intermediates; it verifies nobody
         until = _end_of_chain(own, for_http.get_ca_certs())
-        self._loaded = _Loaded(credentials, for_peers, for_http, _time(own, "notBefore"), until)
+        for_clients = files.context(server=True)
+        for_clients.set_alpn_protocols(["h2"])
+        if self.settings.require_client_cert:
+            # A resumed session would skip the check of the certificate.
+            for_clients.verify_mode, for_clients.num_tickets = ssl.CERT_REQUIRED, 0
+            for_clients.options |= ssl.OP_NO_TICKET
+        self._loaded = _Loaded(credentials, for_peers, for_http, for_clients, _time(own, "notBefore"), until)
 
     async def follow_files(self, changed: Callable[[], None]) -> None:
         """Uses the files again whenever they change, until it is cancelled."""
@@ -128,6 +135,9 @@ class NodeCertificates:
 
     def http_context(self) -> ssl.SSLContext:
         return self._loaded.for_http
+
+    def serving_context(self) -> ssl.SSLContext:
+        return self._loaded.for_clients
 
     def accepting_context(self) -> ssl.SSLContext:
         return self._loaded.for_peers

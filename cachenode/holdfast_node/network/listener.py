@@ -1,6 +1,6 @@
 """Accepts TCP connections and detects TLS by peeking at the first byte.
 
-A connection that stays silent is closed after SILENT_S, or earlier if SILENT_MAX newer ones are silent too.
+A connection that stays silent is closed after SILENT_S, or earlier if many newer ones are silent too.
 """
 
 from __future__ import annotations
@@ -50,11 +50,17 @@ def bind(host: str, port: int, purpose: str) -> list[socket.socket]:
 class Listener:
     """See the module docstring."""
 
-    def __init__(self, sockets: list[socket.socket], serve: Callable[[socket.socket, bool], None]) -> None:
+    def __init__(
+        self,
+        sockets: list[socket.socket],
+        serve: Callable[[socket.socket, bool], None],
+        silent_max: int = SILENT_MAX,
+    ) -> None:
         """serve: takes over a connection, and is told whether it starts with TLS."""
         self._loop = asyncio.get_running_loop()
         self._sockets = sockets
         self._serve = serve
+        self._silent_max = silent_max
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
         self._stops = [netutil.add_accept_handler(each, self._accepted) for each in sockets]
 
@@ -67,10 +73,11 @@ class Listener:
             self._release(connection).close()
 
     def _accepted(self, connection: socket.socket, _address: object) -> None:
-        if len(self._silent) >= SILENT_MAX:
+        if len(self._silent) >= self._silent_max:
             self._look(next(iter(self._silent)))
         connection.setblocking(False)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if connection.family != socket.AF_UNIX:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._silent[connection] = self._loop.call_later(SILENT_S, self._look, connection)
         self._loop.add_reader(connection.fileno(), self._look, connection)
 

@@ -3,10 +3,6 @@
 Every frame and every unary operation passes `refusal`. Calls of devices take several operations each, so they
 first wait in a `Queue`, and are served in batches.
 
-gRPC hands over one call in each pass of the event loop. If each started at once, each would pay for a Raft
-round and a disk sync of its own, and the rest would wait inside gRPC, where nobody can answer them. So calls
-that arrive close together are first collected, and then started together.
-
 Each refused caller gets a later time than the one before it, at the pace at which calls are served. So a
 fleet that arrives together returns as an even stream.
 """
@@ -22,28 +18,21 @@ from typing import Final
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 
-BATCH_MAX: Final = 24
-FEW: Final = 4
+BATCH_MAX: Final = 64
+FEW: Final = 8
 """A call joins a running batch that has fewer calls left than this, unless others wait."""
-QUIET_S: Final = 0.002
-"""A batch starts when no call has arrived for this long."""
-COLLECT_S_MAX: Final = 0.03
-URGENT_S: Final = 15.0
-"""When a refused call has less time left than this, others are about to expire inside gRPC."""
-REFUSE_S_MAX: Final = 0.4
-"""Only then does a batch wait this long for them, because a refusal costs half as much as a Sync."""
 BATCH_S_MAX: Final = 0.5
 """A call that takes longer is waiting for its shard. Until it ends, calls for that shard hold up no batch.
 
 A busy node must stay well below this. Otherwise batches pile up, and all other callers wait behind them.
 """
-URGENT_FOR_S: Final = 0.1
 SLOW_MAX: Final = 256
 """With this many such calls for one shard, its new ones are refused: their retries would fill the node."""
-WAITING_MAX: Final = 512
-"""With thousands of open calls, a pass of the garbage collector takes long enough to cause an election."""
+WAITING_MAX: Final = 20_000
+"""A refusal costs half as much as a Sync, so a call waits if its deadline allows it."""
 RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
 """After this long without a full batch, the times that were given out are forgotten."""
@@ -105,77 +94,92 @@ class ReturnTimes:
         return _busy(wait_s)
 
 
+class Ticket:
+    """The place of one call. `then` is called when its batch starts, or with BUSY if that is too late."""
+
+    __slots__ = ("call", "group", "has_started", "then")
+
+    def __init__(self, call: Call, group: int, then: Callable[[Ticket, HoldfastError | None], None]) -> None:
+        self.call = call
+        self.group = group
+        self.then = then
+        self.has_started = False
+
+
 class Queue:
-    """Calls of devices that wait for their batch."""
+    """Calls of devices that wait for their batch. A waiting call has no task and no timer."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._waiting: deque[tuple[asyncio.Future[None], int]] = deque()  # each with its group
-        self._working: dict[asyncio.Future[None], int] = {}
-        self._overdue: dict[asyncio.Future[None], int] = {}  # of earlier batches
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[Ticket] = deque()
+        self._working: set[Ticket] = set()
+        self._overdue: set[Ticket] = set()  # of earlier batches
         self._started: Counter[int] = Counter()  # calls that have not ended, by group
         self._timer: asyncio.Handle | None = None  # None: idle
-        self._call_s = 0.002  # a moving average over full batches
-        self._arrived_at = self._urgent_at = self._full_at = 0.0
+        self._call_s = 0.0005  # a moving average over full batches
+        self._full_at = 0.0
         self._times = ReturnTimes(now)
         self._is_full = False
 
-    async def enter(self, timeout_s: float, group: int = 0, *, reserves: bool = True) -> Callable[[], None]:
-        """Waits for a batch. Returns the function to call when the work is done, or waits for other calls.
+    def enter(self, ticket: Ticket, *, reserves: bool = True) -> None:
+        """Queues a call. Once it has started, call `leave`. Raises BUSY.
 
-        Raises BUSY. reserves: the refusal reserves a time to return; otherwise it names a short one.
+        reserves: the refusal reserves a time to return; otherwise it names a short one.
         """
-        self._arrived_at, patience_s = self._now(), limits.WAIT_SHARE * timeout_s
+        patience_s = limits.WAIT_SHARE * (ticket.call.deadline - self._now())
         room = min(WAITING_MAX, max(BATCH_MAX, patience_s / self._call_s))
-        if len(self._waiting) > room or self._started[group] >= SLOW_MAX:
-            if reserves and timeout_s < URGENT_S:
-                self._urgent_at = self._arrived_at
-            raise self._refusal(reserves)
-        turn = asyncio.get_running_loop().create_future()
+        if len(self._waiting) > room or self._started[ticket.group] >= SLOW_MAX:
+            raise self._refusal() if reserves else _busy(random.uniform(1, 3))
         if not self._waiting and 0 < len(self._working) < FEW:
-            turn.set_result(None)
-            self._working[turn] = group
-        else:
-            self._waiting.append((turn, group))
-        if self._timer is None:  # not at once: the device port hands over many calls in one pass
-            self._timer = asyncio.get_running_loop().call_soon(self._start)
-        try:
-            async with asyncio.timeout(patience_s):
-                await turn
-        except (TimeoutError, asyncio.CancelledError) as problem:
-            self._leave(turn)
-            raise (self._refusal(reserves) if isinstance(problem, TimeoutError) else problem) from None
-        self._started[group] += 1
-        left = [turn]
+            self._working.add(ticket)
+            self._begin(ticket)
+            return
+        self._waiting.append(ticket)
+        if self._timer is None:  # not at once: further calls arrive in this pass of the loop
+            self._timer = self._loop.call_soon(self._start)
 
-        def leave() -> None:
-            if left:
-                self._started[group] -= 1
-                self._leave(left.pop())
+    def leave(self, ticket: Ticket) -> None:
+        """The call's work is done, or it waits for other calls. Idempotent."""
+        if ticket.has_started:
+            ticket.has_started = False
+            self._started[ticket.group] -= 1
+            self._overdue.discard(ticket)
+            if ticket in self._working:
+                self._working.remove(ticket)
+                if not self._working:
+                    self._end()
 
-        return leave
+    def _begin(self, ticket: Ticket) -> None:
+        ticket.has_started = True
+        self._started[ticket.group] += 1
+        ticket.then(ticket, None)
 
     def _start(self) -> None:
-        stuck = set(self._overdue.values())
-        while self._waiting and len(self._working) < BATCH_MAX:
-            turn, group = self._waiting.popleft()
-            if not turn.done():
-                turn.set_result(None)
-                if group not in stuck:
-                    self._working[turn] = group
+        stuck, now = {ticket.group for ticket in self._overdue}, self._now()
+        for _ in range(min(len(self._waiting), 4 * BATCH_MAX)):  # refusals take time too
+            ticket = self._waiting.popleft()
+            call = ticket.call
+            if call.is_over:
+                continue
+            is_late = now - call.began > limits.WAIT_SHARE * (call.deadline - call.began)
+            if is_late or self._started[ticket.group] >= SLOW_MAX:
+                ticket.then(ticket, self._refusal())
+                continue
+            if ticket.group not in stuck:
+                self._working.add(ticket)
+            self._begin(ticket)
+            if len(self._working) == BATCH_MAX:
+                break
         self._is_full = len(self._working) == BATCH_MAX
         if self._is_full:
-            if self._now() - self._full_at > CALM_S:
+            if now - self._full_at > CALM_S:
                 self._times.reserved_until = 0.0
-            self._full_at = self._now()
-        self._timer = asyncio.get_running_loop().call_later(BATCH_S_MAX, self._end) if self._working else None
-
-    def _leave(self, turn: asyncio.Future[None]) -> None:
-        self._overdue.pop(turn, None)
-        if turn in self._working:
-            del self._working[turn]
-            if not self._working:
-                self._end()
+            self._full_at = now
+        if self._working:
+            self._timer = self._loop.call_later(BATCH_S_MAX, self._end)
+        else:
+            self._timer = self._loop.call_soon(self._start) if self._waiting else None
 
     def _end(self) -> None:
         assert self._timer is not None, "a batch has one"
@@ -185,20 +189,8 @@ class Queue:
         if self._is_full:
             took_s = min(self._now() - self._full_at, BATCH_S_MAX)  # more was a pause of the process
             self._call_s += (took_s / BATCH_MAX - self._call_s) / 16
-        self._collect(self._now())
+        self._timer = self._loop.call_soon(self._start)
 
-    def _collect(self, began: float, seen: float = 0.0) -> None:
-        quiet_s, limit_s = QUIET_S, COLLECT_S_MAX if len(self._waiting) < BATCH_MAX else 0
-        if self._urgent_at > began - URGENT_FOR_S:
-            quiet_s, limit_s = 4 * QUIET_S, REFUSE_S_MAX
-        if self._waiting and self._arrived_at != seen and self._now() < began + limit_s:
-            self._timer = asyncio.get_running_loop().call_later(
-                quiet_s, self._collect, began, self._arrived_at
-            )
-        else:
-            self._start()
-
-    def _refusal(self, reserves: bool) -> HoldfastError:
-        return (
-            self._times.refusal(len(self._waiting), self._call_s) if reserves else _busy(random.uniform(1, 3))
-        )
+    def _refusal(self) -> HoldfastError:
+        # Half of the queue, so that the first devices return before it is empty.
+        return self._times.refusal(len(self._waiting) // 2, self._call_s)

@@ -41,12 +41,13 @@ CHECK_S_MIN = 0.02
 class Answers:
     """Unsent replies. `wake` is called when there may be something to take."""
 
-    def __init__(self, context: NodeContext, wake: Callable[[], None], *, counts_errors: bool = True) -> None:
-        """counts_errors: False if an error ends only an attempt, not the operation."""
+    def __init__(self, context: NodeContext, wake: Callable[[], None], *, for_gateway: bool = False) -> None:
+        """for_gateway: an error ends only an attempt, so it is not counted."""
         self._context = context
         self._unsent = context.unsent
         self._wake = wake
-        self._count_error: Callable[..., None] = context.traffic.failed if counts_errors else lambda *_: None
+        self._count_error: Callable[..., None] = (lambda *_: None) if for_gateway else context.traffic.failed
+        self._free_bytes = limits.UNARY_FREE_BYTES if for_gateway else limits.RESPONSE_FREE_BYTES
         self._replies: deque[Reply] = deque()
         # Replies that wait for memory, each with the time at which it is refused.
         self._large: deque[tuple[Reply, float]] = deque()
@@ -77,7 +78,7 @@ class Answers:
         """
         response, answered = pb.StreamResponse(), list[tuple[Any, int]]()
         has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
-        size = room = limits.RESPONSE_BYTES if has_room else limits.RESPONSE_FREE_BYTES
+        size = room = limits.RESPONSE_BYTES if has_room else self._free_bytes
         while room > 0 and (self._replies or (has_room and self._large)):
             has_waited = has_room and bool(self._large)
             reply = self._large[0][0] if has_waited else self._replies[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import IntEnum
 from typing import Any, Final, Protocol
 
 from holdfast_node import limits
@@ -11,14 +12,34 @@ from holdfast_node.requests.caller import Caller
 # A call is answered this long before its deadline, so that the caller learns the reason and the outcome.
 MARGIN_S: Final = 0.05
 MARGIN_SHARE: Final = 0.1
+_SHORT_S: Final = MARGIN_S / MARGIN_SHARE
+_DEFAULT_S, _MAX_S = limits.TIMEOUT_MS_DEFAULT / 1000, limits.TIMEOUT_MS_MAX / 1000
 
 Trailers = tuple[tuple[str, str | bytes], ...]
+
+
+class Code(IntEnum):
+    """The status codes of gRPC."""
+
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
 
 
 class StatusError(Exception):
     """Ends a call with a gRPC status other than OK. reason: of the HoldfastError behind it, or 0."""
 
-    def __init__(self, code: int, message: str, trailers: Trailers = (), reason: int = 0) -> None:
+    def __init__(self, code: Code, message: str, trailers: Trailers = (), reason: int = 0) -> None:
         super().__init__(message)
         self.code = code
         self.message = message
@@ -37,7 +58,7 @@ class Stream(Protocol):
 
 
 class Call:
-    """A port builds it, and calls `end` once. If the client goes away, the port cancels the handler.
+    """A port builds it, and calls `end` when the last response has left or the client has gone.
 
     Attributes:
         timeout_s: as the client has set it; None: it has set none.
@@ -45,7 +66,7 @@ class Call:
         is_forwarded: another node has forwarded it, so it is not forwarded again.
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
         stream: of a streaming method.
-        on_start: tells the port that the call has left the node's queue.
+        is_over: `end` was called.
     """
 
     __slots__ = (
@@ -54,33 +75,25 @@ class Call:
         "caller",
         "deadline",
         "is_forwarded",
+        "is_over",
         "is_repeated",
-        "on_start",
         "stream",
         "timeout_s",
     )
     stream: Stream
 
-    def __init__(
-        self,
-        caller: Caller,
-        now: float,
-        timeout_s: float | None = None,
-        *,
-        is_forwarded: bool = False,
-        is_repeated: bool = False,
-        on_start: Callable[[], object] = lambda: None,
-    ) -> None:
+    def __init__(self, caller: Caller, now: float, timeout_s: float | None = None) -> None:
         self.caller = caller
         self.began = now
         self.timeout_s = timeout_s
-        allowed_s = limits.TIMEOUT_MS_DEFAULT / 1000 if timeout_s is None else timeout_s
-        allowed_s = min(allowed_s, limits.TIMEOUT_MS_MAX / 1000)
-        self.deadline = now + allowed_s - min(MARGIN_S, MARGIN_SHARE * allowed_s)
-        self.is_forwarded = is_forwarded
-        self.is_repeated = is_repeated
-        self.on_start = on_start
-        self._at_end: tuple[Callable[[], object], ...] | None = ()
+        allowed_s = _DEFAULT_S if timeout_s is None else min(timeout_s, _MAX_S)
+        self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
+        self.is_forwarded = self.is_repeated = self.is_over = False
+        self._at_end: tuple[Callable[[], object], ...] = ()
+
+    def finish(self, outcome: bytes | StatusError | None) -> None:
+        """Sends the response of a unary call, or the status. None: a stream has ended well."""
+        raise NotImplementedError("only the calls of a gRPC port have a status")
 
     async def send(self, response: Any) -> None:
         """Sends one response of a stream."""
@@ -88,13 +101,13 @@ class Call:
 
     def on_end(self, act: Callable[[], object]) -> None:
         """Calls `act` when the last response has left or the client has gone, which may be now."""
-        if self._at_end is None:
+        if self.is_over:
             act()
         else:
             self._at_end += (act,)
 
     def end(self) -> None:
-        """The call is over."""
-        acts, self._at_end = self._at_end, None
-        for act in acts or ():
+        """The call is over. Idempotent."""
+        acts, self._at_end, self.is_over = self._at_end, (), True
+        for act in acts:
             act()

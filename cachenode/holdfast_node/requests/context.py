@@ -38,7 +38,7 @@ class NodeContext:
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
         gate, node_proofs: decide who may do what.
-        direct_address: where clients reach the direct port; empty: it is closed.
+        direct_address: where clients reach the direct path; empty: it is off.
         unsent: the memory of responses.
     """
 
@@ -72,9 +72,14 @@ class NodeContext:
         self.feature_level, self.incarnation = feature_level, incarnation
         self._has_formed.set()
 
+    @property
+    def is_formed(self) -> bool:
+        """Whether the node knows the incarnation and the rights of its cluster."""
+        return bool(self.incarnation) and self.gate.is_known.is_set()
+
     async def formed(self) -> None:
-        """Waits until the node knows the incarnation and the rights of its cluster. Raises NO_QUORUM."""
-        if self.incarnation and self.gate.is_known.is_set():
+        """Waits until `is_formed`. Raises NO_QUORUM."""
+        if self.is_formed:
             return
         try:
             async with asyncio.timeout(FORMING_S):

@@ -68,7 +68,7 @@ class Gateway:
         self._executor = Executor(context)
         self._session = os.urandom(limits.SESSION_ID_BYTES)
         self._links = PeerLinks(channels, self._session, self, context.now, context.wall_ms())
-        self._answers = Answers(context, self._take_answers_soon, counts_errors=False)
+        self._answers = Answers(context, self._take_answers_soon, for_gateway=True)
         self._deadlines: Deadlines[Request] = Deadlines(context.now, self._call_at)
         self._sequence = 0
         self._tags = itertools.count(1)
@@ -95,7 +95,10 @@ class Gateway:
             future = outcome = request = None  # type: ignore[assignment]  # the error refers to this frame
 
     def submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
-        """Starts an operation. `done` is called once, in a later turn. Raises HoldfastError instead."""
+        """Starts an operation. Raises HoldfastError.
+
+        `done` is called once, in a later turn, unless the call ends first. It must not raise.
+        """
         context, operation = self._context, asked.operation
         if context.gate.is_active:
             call.caller.enter(asked.namespace)
@@ -277,7 +280,7 @@ class Gateway:
         self._take_answers_soon()
         self._answers.hold(size_bytes)
         for answers, (batch, _) in zip(response.answers, answered, strict=True):
-            self.on_answers(batch, answers, is_large=size_bytes > limits.RESPONSE_FREE_BYTES)
+            self.on_answers(batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES)
         self._answers.release()
 
     def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
@@ -298,7 +301,7 @@ class Gateway:
     def _hold(self, request: Request, batch: RequestBatch, size_bytes: int) -> HoldfastError | None:
         """Counts a large result until its call ends. One from another node has not waited for memory here."""
         unsent = self._context.unsent
-        if size_bytes <= limits.RESPONSE_FREE_BYTES:
+        if size_bytes <= limits.UNARY_FREE_BYTES:
             return None
         if batch.address != LOCAL and request.op.level and not unsent.has_room:
             return unsent.refusal()
@@ -367,7 +370,8 @@ class Gateway:
         return bool(request.hint)
 
     def _retry(self, request: Request) -> None:
-        if request.is_over:
+        if request.is_over or request.call.is_over:
+            self.cancel(request)
             return
         try:
             if request.units != self._context.routing.hashed_by(request.asked.namespace):

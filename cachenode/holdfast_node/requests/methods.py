@@ -6,42 +6,60 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from google.protobuf.message_factory import GetMessageClass
+from holdfast.errors import HoldfastError
 
-from holdfast_node.requests.call import Call
+from holdfast_node.requests.call import Call, Code, StatusError
 
 Handler = Callable[[Any, Call], Awaitable[Any]]
 """Takes the request and returns the response. A stream of either is in `Call.stream`, and None here."""
+Done = Callable[[bytes | Exception], None]
+QuickHandler = Callable[[Any, Call, Done], None]
+"""Of a unary method that needs no task. It passes the encoded response or the error to `Done`, or raises."""
 
 
 class Method(NamedTuple):
-    """One method. path: /package.Service/Method. request: its message class; None: it takes a stream."""
+    """One method.
+
+    Attributes:
+        path: /package.Service/Method.
+        serve: a Handler, or with `is_quick` a QuickHandler. None: the port has no such method.
+        request: its message class; None: it takes a stream.
+    """
 
     path: str
-    serve: Handler
+    serve: Any
     request: Any
     takes_stream: bool
     gives_stream: bool
+    is_quick: bool = False
 
 
 class Methods(Protocol):
     """What a port serves: rpc/handlers.py."""
 
-    def find(self, path: str) -> Method: ...
+    def find(self, path: bytes) -> Method: ...
+    def start(self, method: Method, data: bytes, call: Call) -> None: ...
+    def status_of(self, problem: HoldfastError, code: Code | None = None) -> StatusError: ...
 
-    async def serve(self, method: Method, data: bytes, call: Call) -> bytes | None: ...
 
-
-def methods_of(module: Any, service: str, handlers: Mapping[str, Handler]) -> list[Method]:
+def methods_of(
+    module: Any,
+    service: str,
+    handlers: Mapping[str, Handler],
+    quick: Mapping[str, QuickHandler] | None = None,
+) -> list[Method]:
     """The methods of a service in a generated module, given their handlers by name."""
     described = module.DESCRIPTOR.services_by_name[service]
+    every = {**handlers, **(quick or {})}
     return [
         Method(
             path=f"/{described.full_name}/{method.name}",
-            serve=handlers[method.name],
+            serve=every[method.name],
             request=None if method.client_streaming else GetMessageClass(method.input_type),
             takes_stream=method.client_streaming,
             gives_stream=method.server_streaming,
+            is_quick=method.name not in handlers,
         )
         for method in described.methods
-        if method.name in handlers
+        if method.name in every
     ]

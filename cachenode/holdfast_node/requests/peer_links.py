@@ -165,7 +165,7 @@ class PeerLink(Link):
                 continue
             if answers.stamp_ms and answers.token.group:
                 owner.clocks.learn(answers.token.group, answers.stamp_ms, 1000 * owner.now())
-            owner.sender.on_answers(batch, answers, is_large=size_bytes > limits.RESPONSE_FREE_BYTES)
+            owner.sender.on_answers(batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES)
             if not batch.requests:
                 del self._sent[batch.tag]
                 self._frame_answered(more_wait=bool(self._waiting))

@@ -16,7 +16,6 @@ from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_node import limits
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.devices.rights import authorize
 from holdfast_node.devices.signals import Signal, Signals
@@ -25,16 +24,20 @@ from holdfast_node.feature_levels import DEVICES_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
-from holdfast_node.requests.admission import WAITING_MAX, Queue
+from holdfast_node.requests.admission import Queue, Ticket
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.methods import Handler, Method, methods_of
+from holdfast_node.requests.methods import Done, Method, QuickHandler, methods_of
 from holdfast_node.rpc.rights import recorded
 
 REOPEN_S: Final = 0.2
 """The average pause of a watch whose shard has moved."""
+PAUSE_S_MAX: Final = 3.0
+"""Of an open watch, while the queue is full."""
+BEHIND_LOCKS_MAX: Final = 512
+"""Calls that wait for another one to the same device. Beyond it: BUSY."""
 
 
 class DevicesService:
@@ -47,12 +50,20 @@ class DevicesService:
         # Two queues, so that a returning fleet does not hold up its operators.
         self._of_devices, self._of_others = Queue(context.now), Queue(context.now)
         self._behind_locks = 0
+        self._tasks: set[asyncio.Task[None]] = set()
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
-        handlers: dict[str, Handler] = {name: partial(self._call, name) for name in methods.UNARY}
-        return methods_of(pb, "Devices", handlers | {"Watch": self._watch})
+        queued = methods.UNARY.keys() - {"SetSchema"}
+        quick: dict[str, QuickHandler] = {name: partial(self._enter, name) for name in queued}
+        return methods_of(pb, "Devices", {"SetSchema": self._set_schema, "Watch": self._watch}, quick)
+
+    async def close(self) -> None:
+        """Ends the calls that are left."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _check(self, caller: Caller, method: str, request: Any) -> bool:
         """Raises HoldfastError. Returns whether the caller is only let in as the device."""
@@ -73,33 +84,52 @@ class DevicesService:
             )
         return is_device
 
-    async def _call(self, method: str, request: Any, call: Call) -> Any:
+    async def _set_schema(self, request: Any, call: Call) -> Any:
         await self._context.formed()
-        caller = call.caller
-        is_device = self._check(caller, method, request)
-        store = ClusterStore(self._shared, request.namespace, call)
-        if method == "SetSchema":
-            call.on_start()
-            with (
-                recorded(caller, "Devices/SetSchema", request)
-                if self._context.gate.enabled
-                else nullcontext()
-            ):
-                response: Any = await methods.set_schema(store, request)
-            await asyncio.sleep(1.1 * SCHEMA_VALID_S)
-            return response
+        self._check(call.caller, "SetSchema", request)
+        is_recorded = self._context.gate.enabled
+        with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
+            response = await methods.set_schema(ClusterStore(self._shared, request.namespace, call), request)
+        await asyncio.sleep(1.1 * SCHEMA_VALID_S)
+        return response
+
+    def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
+        is_device = self._check(call.caller, method, request)
         queue = self._of_devices if is_device or method == "Sync" else self._of_others
-        leave = await queue.enter(call.deadline - self._context.now(), self._group_of(request))
-        call.on_start()
+        queue.enter(Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done)))
+
+    def _start(
+        self, queue: Queue, method: str, request: Any, done: Done, ticket: Ticket, refusal: Exception | None
+    ) -> None:
+        if refusal is not None:
+            done(refusal)
+            return
+        task = asyncio.create_task(
+            self._serve(method, request, ticket.call, done, partial(queue.leave, ticket))
+        )
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _serve(
+        self, method: str, request: Any, call: Call, done: Done, leave: Callable[[], None]
+    ) -> None:
+        """Ends by the call's deadline, also if its client has gone."""
         try:
+            # Again, because a right may have been revoked while the call waited.
+            is_device = self._context.gate.is_active and authorize(
+                call.caller, request.namespace, method, request
+            )
+            store = ClusterStore(self._shared, request.namespace, call)
             async with self._alone(store, request, leave) if method in methods.WRITES else nullcontext():
                 await store.make_way(request.ByteSize())
                 response = await methods.UNARY[method](store, request)
+            if is_device and method == "Get" and response.HasField("document"):
+                response.document.ClearField("labels")
+            done(response.SerializeToString())
+        except Exception as problem:  # noqa: BLE001 - `done` logs defects
+            done(problem)
         finally:
             leave()
-        if is_device and method == "Get" and response.HasField("document"):
-            response.document.ClearField("labels")
-        return response
 
     def _group_of(self, request: Any) -> int:
         entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
@@ -113,7 +143,7 @@ class DevicesService:
         lock = self._locks.setdefault((request.namespace, request.device), asyncio.Lock())
         if must_wait := lock.locked():
             leave()  # one device must not hold up the next batch
-            if self._behind_locks >= WAITING_MAX:
+            if self._behind_locks >= BEHIND_LOCKS_MAX:
                 raise error(
                     Reason.BUSY, "too many calls write this device", retry_after_ms=random.randint(200, 1000)
                 )
@@ -166,19 +196,26 @@ class DevicesService:
             self._context.gate.listeners.discard(check_again)
 
     async def _missed(self, watch: Call, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
-        timeout_s = limits.TIMEOUT_MS_DEFAULT / 1000
         while True:
+            turn: asyncio.Future[HoldfastError | None] = asyncio.get_running_loop().create_future()
+            step = Call(watch.caller, self._context.now())
+            ticket = Ticket(step, self._group_of(request), partial(_wake, turn))
             try:
-                leave = await self._of_devices.enter(timeout_s, self._group_of(request), reserves=is_first)
-                break
+                self._of_devices.enter(ticket, reserves=is_first)
+                if refusal := await turn:
+                    raise refusal
+                self._check(watch.caller, "Watch", request)
+                return await methods.missed(ClusterStore(self._shared, request.namespace, step), request)
             except BusyError as busy:
                 if is_first:
                     raise
-                await asyncio.sleep(busy.retry_after_ms / 1000)
-        watch.on_start()
-        try:
-            self._check(watch.caller, "Watch", request)
-            store = ClusterStore(self._shared, request.namespace, Call(watch.caller, self._context.now()))
-            return await methods.missed(store, request)
-        finally:
-            leave()
+                pause_s = min(busy.retry_after_ms / 1000, PAUSE_S_MAX)
+            finally:
+                step.end()
+                self._of_devices.leave(ticket)
+            await asyncio.sleep(pause_s)
+
+
+def _wake(turn: asyncio.Future[HoldfastError | None], _: Ticket, refusal: HoldfastError | None) -> None:
+    if not turn.done():
+        turn.set_result(refusal)

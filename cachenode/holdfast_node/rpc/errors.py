@@ -10,13 +10,12 @@ gets neither reason nor outcome. So long messages are cut, and map entries are i
 
 from __future__ import annotations
 
-import grpc
 from google.protobuf.any_pb2 import Any as AnyMessage
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 from holdfast_node.requests import messages
-from holdfast_node.requests.call import StatusError, Trailers
+from holdfast_node.requests.call import Code, StatusError, Trailers
 from holdfast_node.v1 import frame_pb2 as private
 
 ERROR_KEY = "holdfast-error-bin"
@@ -30,53 +29,53 @@ MESSAGE_BYTES_MAX = 400
 ERROR_BYTES_MAX = 2900
 DETAIL_BYTES_MAX = 900
 
-_CODES: dict[Reason, grpc.StatusCode] = {
-    Reason.INVALID: grpc.StatusCode.INVALID_ARGUMENT,
-    Reason.NOT_LEADER: grpc.StatusCode.UNAVAILABLE,
-    Reason.WRONG_SHARD: grpc.StatusCode.UNAVAILABLE,
-    Reason.BUSY: grpc.StatusCode.RESOURCE_EXHAUSTED,
-    Reason.LAGGING: grpc.StatusCode.UNAVAILABLE,
-    Reason.NO_QUORUM: grpc.StatusCode.UNAVAILABLE,
-    Reason.CONDITION_FAILED: grpc.StatusCode.FAILED_PRECONDITION,
-    Reason.UNKNOWN_NAMESPACE: grpc.StatusCode.NOT_FOUND,
-    Reason.TOO_LATE: grpc.StatusCode.DEADLINE_EXCEEDED,
-    Reason.SEQUENCE_REUSED: grpc.StatusCode.INVALID_ARGUMENT,
-    Reason.PREVIOUS_NOT_KEPT: grpc.StatusCode.FAILED_PRECONDITION,
-    Reason.OUT_OF_SPACE: grpc.StatusCode.RESOURCE_EXHAUSTED,
-    Reason.DISK_FULL: grpc.StatusCode.RESOURCE_EXHAUSTED,
-    Reason.DEADLINE: grpc.StatusCode.DEADLINE_EXCEEDED,
-    Reason.STOPPED: grpc.StatusCode.UNAVAILABLE,
-    Reason.CROSS_SHARD: grpc.StatusCode.INVALID_ARGUMENT,
-    Reason.BAD_TOKEN: grpc.StatusCode.INVALID_ARGUMENT,
-    Reason.WRONG_TYPE: grpc.StatusCode.FAILED_PRECONDITION,
-    Reason.TOO_MANY_KEYS: grpc.StatusCode.FAILED_PRECONDITION,
-    Reason.COMPACTED: grpc.StatusCode.OUT_OF_RANGE,
-    Reason.INTERNAL: grpc.StatusCode.INTERNAL,
-    Reason.LEADERSHIP_LOST: grpc.StatusCode.ABORTED,
-    Reason.UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
-    Reason.PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
+_CODES: dict[Reason, Code] = {
+    Reason.INVALID: Code.INVALID_ARGUMENT,
+    Reason.NOT_LEADER: Code.UNAVAILABLE,
+    Reason.WRONG_SHARD: Code.UNAVAILABLE,
+    Reason.BUSY: Code.RESOURCE_EXHAUSTED,
+    Reason.LAGGING: Code.UNAVAILABLE,
+    Reason.NO_QUORUM: Code.UNAVAILABLE,
+    Reason.CONDITION_FAILED: Code.FAILED_PRECONDITION,
+    Reason.UNKNOWN_NAMESPACE: Code.NOT_FOUND,
+    Reason.TOO_LATE: Code.DEADLINE_EXCEEDED,
+    Reason.SEQUENCE_REUSED: Code.INVALID_ARGUMENT,
+    Reason.PREVIOUS_NOT_KEPT: Code.FAILED_PRECONDITION,
+    Reason.OUT_OF_SPACE: Code.RESOURCE_EXHAUSTED,
+    Reason.DISK_FULL: Code.RESOURCE_EXHAUSTED,
+    Reason.DEADLINE: Code.DEADLINE_EXCEEDED,
+    Reason.STOPPED: Code.UNAVAILABLE,
+    Reason.CROSS_SHARD: Code.INVALID_ARGUMENT,
+    Reason.BAD_TOKEN: Code.INVALID_ARGUMENT,
+    Reason.WRONG_TYPE: Code.FAILED_PRECONDITION,
+    Reason.TOO_MANY_KEYS: Code.FAILED_PRECONDITION,
+    Reason.COMPACTED: Code.OUT_OF_RANGE,
+    Reason.INTERNAL: Code.INTERNAL,
+    Reason.LEADERSHIP_LOST: Code.ABORTED,
+    Reason.UNAUTHENTICATED: Code.UNAUTHENTICATED,
+    Reason.PERMISSION_DENIED: Code.PERMISSION_DENIED,
 }
 
 
-def code_of(problem: HoldfastError) -> grpc.StatusCode:
+def code_of(problem: HoldfastError) -> Code:
     """The gRPC status of an error."""
     code = _CODES[problem.reason]
-    if problem.outcome is Outcome.UNKNOWN and code is grpc.StatusCode.UNAVAILABLE:
-        return grpc.StatusCode.UNKNOWN
+    if problem.outcome is Outcome.UNKNOWN and code is Code.UNAVAILABLE:
+        return Code.UNKNOWN
     return code
 
 
-def status_of(problem: HoldfastError, code: grpc.StatusCode | None = None) -> StatusError:
+def status_of(problem: HoldfastError, code: Code | None = None) -> StatusError:
     """The status that ends a call with this error. code: if it differs from the error's own."""
-    number, message = (code or code_of(problem)).value[0], _cut(str(problem))
-    return StatusError(number, message, _trailers(problem, number, message), problem.reason)
+    status, message = code or code_of(problem), _cut(str(problem))
+    return StatusError(status, message, _trailers(problem, status, message), problem.reason)
 
 
 def unimplemented(path: str) -> StatusError:
     """The status of a call to a method that a port does not have."""
     name = path.removeprefix("/holdfast.v1.")[:200]
     message = f"holdfast.v1 has no method {name} on this port; server reflection lists those of the main one"
-    return status_of(error(Reason.INVALID, message, field="method"), grpc.StatusCode.UNIMPLEMENTED)
+    return status_of(error(Reason.INVALID, message, field="method"), Code.UNIMPLEMENTED)
 
 
 def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:

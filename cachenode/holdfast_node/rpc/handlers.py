@@ -3,12 +3,16 @@
 Every port passes its calls here. Handlers raise HoldfastError for expected failures. Any other exception is a
 defect. It is logged with its stack and answered with INTERNAL and an unknown outcome, because the handler may
 have done part of its work.
+
+A handler runs in a task, which is cancelled when the call ends. Quick methods start without one.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Coroutine, Iterable
+from functools import partial
 from typing import Any
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -16,7 +20,7 @@ from holdfast.types import Outcome
 
 from holdfast_node.access.gate import LOCAL
 from holdfast_node.config import Config
-from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method
 from holdfast_node.rpc import convert, errors, rights
@@ -31,45 +35,84 @@ class Handlers:
 
     def __init__(self, context: NodeContext, config: Config, methods: Iterable[Method]) -> None:
         self._context = context
-        self._methods = {method.path: method for method in methods}
+        self._methods = {method.path.encode(): method for method in methods}
+        self._names = {method.path: method.path.removeprefix(OURS) for method in self._methods.values()}
         self._may_have_rights = config.tls is not None
         self._audits_always = config.audit.always
         self._open = {"health": config.open_health, "reflection": config.open_reflection}
+        self._tasks: set[asyncio.Task[None]] = set()
 
-    def find(self, path: str) -> Method:
+    def find(self, path: bytes) -> Method:
         """The method with this path. If there is none, one that answers UNIMPLEMENTED."""
-        return self._methods.get(path) or Method(path, _unknown, None, takes_stream=True, gives_stream=True)
+        return self._methods.get(path) or Method(
+            path[:200].decode(errors="replace"), None, None, takes_stream=True, gives_stream=True
+        )
 
-    async def serve(self, method: Method, data: bytes, call: Call) -> bytes | None:
-        """Returns the response of a unary method. Raises StatusError.
+    def status_of(self, problem: HoldfastError, code: Code | None = None) -> StatusError:
+        """For a call that its port refuses."""
+        self._context.traffic.failed(problem.reason)
+        return errors.status_of(problem, code)
 
-        data: the request, unless the method takes a stream.
-        """
-        if method.serve is _unknown:
-            raise errors.unimplemented(method.path)
-        name, traffic = method.path.removeprefix(OURS), self._context.traffic
-        is_counted = name != method.path and not method.gives_stream
+    def start(self, method: Method, data: bytes, call: Call) -> None:
+        """Serves a call, and ends it with `Call.finish`. data: the request, unless it is a stream."""
+        if method.serve is None:
+            call.finish(errors.unimplemented(method.path))
+        elif method.is_quick and self._context.is_formed:
+            self._start_quick(method, data, call)
+        else:
+            self._spawn(self._serve(method, data, call), call)
+
+    def _spawn(self, work: Coroutine[Any, Any, None], call: Call) -> None:
+        self._tasks.add(task := asyncio.create_task(work))
+        task.add_done_callback(self._tasks.discard)
+        call.on_end(task.cancel)
+
+    async def close(self) -> None:
+        """Waits for the handlers, after the ports have ended their calls."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _start_quick(self, method: Method, data: bytes, call: Call) -> None:
+        done = partial(self._finish, method, call)
         try:
+            method.serve(convert.parsed(method.request, data), call, done)
+        except Exception as problem:  # noqa: BLE001 - `_finish` logs defects
+            done(problem)
+
+    async def _serve(self, method: Method, data: bytes, call: Call) -> None:
+        try:
+            if method.is_quick:
+                await self._context.formed()
+                self._start_quick(method, data, call)
+                return
             request = None if method.takes_stream else convert.parsed(method.request, data)
-            response = await self._authorized(name, method, request, call)
-            return None if response is None else response.SerializeToString()
-        except HoldfastError as problem:
-            status = errors.status_of(problem.with_traceback(None))  # a frame may refer to its error
-        except StatusError as problem:
-            status = problem.with_traceback(None)
-        except Exception:
-            log.exception("rpc.failed method=%s", name)
-            message = f"{name} failed inside the node; its log has the stack: please report it"
-            status = errors.status_of(error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN))
-        finally:
-            if is_counted:
-                traffic.called(name, self._context.now() - call.began)
+            response = await self._authorized(self._names[method.path], method, request, call)
+            self._finish(method, call, None if response is None else response.SerializeToString())
+        except Exception as problem:  # noqa: BLE001 - `_finish` logs defects
+            self._finish(method, call, problem)
+        except asyncio.CancelledError:
+            if call.is_over:
+                raise
+            # A channel to another node was closed under the handler.
+            lost = error(Reason.STOPPED, "the node is shutting down", outcome=Outcome.UNKNOWN)
+            self._finish(method, call, lost)
+
+    def _finish(self, method: Method, call: Call, outcome: bytes | Exception | None) -> None:
+        name, context = self._names[method.path], self._context
+        is_counted = name != method.path and not method.gives_stream
         if is_counted:
-            traffic.failed(status.reason)
-        try:
-            raise status
-        finally:
-            del status  # it refers to this frame, and each refused call would wait for the garbage collector
+            context.traffic.called(name, context.now() - call.began)
+        if not isinstance(outcome, Exception):
+            call.finish(outcome)
+            return
+        if not isinstance(outcome, HoldfastError | StatusError):
+            log.error("rpc.failed method=%s", name, exc_info=outcome)
+            message = f"{name} failed inside the node; its log has the stack: please report it"
+            outcome = error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN)
+        outcome.__traceback__ = None  # or each refused call would wait for the garbage collector
+        status = outcome if isinstance(outcome, StatusError) else errors.status_of(outcome)
+        if is_counted:
+            context.traffic.failed(status.reason)
+        call.finish(status)
 
     async def _authorized(self, name: str, method: Method, request: Any, call: Call) -> Any:
         context, caller = self._context, call.caller
@@ -87,7 +130,3 @@ class Handlers:
             return await method.serve(request, call)
         with rights.recorded(caller, name, request):
             return await method.serve(request, call)
-
-
-async def _unknown(*_: object) -> None:
-    """Stands for a method that a port does not have."""

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
-import grpc
 from grpc_health.v1 import health_pb2
 
 from holdfast_node.monitoring.health import HealthReporter
-from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.methods import Method, methods_of
 
 _Response = health_pb2.HealthCheckResponse
@@ -24,7 +23,7 @@ def methods(health: HealthReporter) -> list[Method]:
 
     async def check(request: Any, _: Call) -> Any:
         if request.service not in health.statuses:
-            raise StatusError(grpc.StatusCode.NOT_FOUND.value[0], f"no service {request.service!r:.200} here")
+            raise StatusError(Code.NOT_FOUND, f"no service {request.service!r:.200} here")
         return _Response(status=_STATUSES[health.statuses[request.service]])
 
     async def watch(request: Any, call: Call) -> None:

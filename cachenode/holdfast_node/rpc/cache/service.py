@@ -10,18 +10,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import grpc
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import types_pb2 as types
 
 from holdfast_node.node.forwarder import Forwarder
-from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.methods import Handler, Method, methods_of
-from holdfast_node.requests.request import Asked
+from holdfast_node.requests.methods import Done, Method, QuickHandler, methods_of
+from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import unary
 from holdfast_node.rpc.cache.history import HistoryCalls
@@ -36,6 +34,9 @@ _SURE = frozenset(
     (Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
 )
 
+Shape = Callable[[pb.Operation, pb.Result], Any]
+"""Builds a response, without its header."""
+
 
 class CacheService:
     """Handlers of Cache."""
@@ -45,11 +46,16 @@ class CacheService:
         self._gateway = gateway
         self._history = HistoryCalls(context, forwarder)
         self._streams: set[CacheStream] = set()
+        # The results of one shard and batch come in a row, and share their header.
+        self._last_answers: pb.Answers | None = None
+        self._last_header = b""
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
-        handlers: dict[str, Handler] = {name: partial(self._unary, name) for name in _SHAPES}
-        return methods_of(pb, "Cache", handlers | {"History": self._history.history, "Stream": self.stream})
+        quick: dict[str, QuickHandler] = {
+            name: partial(self._unary, shape) for name, shape in _SHAPES.items()
+        }
+        return methods_of(pb, "Cache", {"History": self._history.history, "Stream": self.stream}, quick)
 
     # ---- the stream -----------------------------------------------------------------
 
@@ -74,36 +80,48 @@ class CacheService:
 
     # ---- unary methods ----------------------------------------------------------------
 
-    async def _unary(self, name: str, request: Any, call: Call) -> Any:
+    def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
         asked = unary.asked(request)
-        is_write = name not in ("Get", "Scan")
         if call.is_repeated and not asked.session and (refusal := unary.repeat_problem(asked.operation)):
             raise refusal
         try:
-            await self._context.formed()
-            answers, result = await self._gateway.ask(asked, call)
+            self._gateway.submit(asked, call, partial(self._answer, shape, request, asked, call, done))
         except HoldfastError as problem:
-            problem.with_traceback(None)  # a frame that refers to it would wait for the garbage collector
-            if is_write:
-                raise _status_of_write(unary.as_given(problem, request), asked, call) from None
-            raise unary.as_given(problem, request) from None
-        response = _SHAPES[name](asked.operation, self._header(answers), result)
+            self._answer(shape, request, asked, call, done, problem.with_traceback(None))
+
+    def _answer(
+        self,
+        shape: Shape,
+        request: Any,
+        asked: Asked,
+        call: Call,
+        done: Done,
+        found: Answered | HoldfastError,
+    ) -> None:
+        if isinstance(found, HoldfastError):
+            problem = unary.as_given(found, request)
+            done(problem if shape in (_get, _scan) else _status_of_write(problem, asked, call))
+            return
+        answers, result = found
+        response = shape(asked.operation, result)
         if getattr(request, "text", False):
             add_text(response, keys_only=asked.operation.scan.keys_only)
-        return response
+        if answers is not self._last_answers:
+            self._last_answers, self._last_header = answers, self._header(answers)
+        done(self._last_header + response.SerializeToString())
 
-    def _header(self, answers: pb.Answers) -> pb.Header:
-        context = self._context
-        return pb.Header(
-            node=answers.node,
-            level=answers.level,
-            applied_index=answers.applied_index,
-            age_ms=answers.age_ms if answers.HasField("age_ms") else None,
-            token=types.Token(
-                cluster_id=context.cluster_id, entries=[answers.token], incarnation=context.incarnation
-            ),
-            stamp_ms=answers.stamp_ms or context.wall_ms(),
-        )
+    def _header(self, answers: pb.Answers) -> bytes:
+        """The field `header`, which is the first of every response."""
+        context, response = self._context, pb.GetResponse()
+        header = response.header
+        header.node, header.level, header.applied_index = answers.node, answers.level, answers.applied_index
+        header.stamp_ms = answers.stamp_ms or context.wall_ms()
+        if answers.HasField("age_ms"):
+            header.age_ms = answers.age_ms
+        token = header.token
+        token.cluster_id, token.incarnation = context.cluster_id, context.incarnation
+        token.entries.append(answers.token)
+        return response.SerializeToString()
 
 
 def _status_of_write(problem: HoldfastError, asked: Asked, call: Call) -> StatusError:
@@ -112,7 +130,7 @@ def _status_of_write(problem: HoldfastError, asked: Asked, call: Call) -> Status
     if call.is_repeated and problem.reason not in _SURE:
         problem = problem.under(Outcome.UNKNOWN)
     status = errors.status_of(problem, code)
-    if code is grpc.StatusCode.UNAVAILABLE and not asked.session and unary.repeat_problem(asked.operation):
+    if code is Code.UNAVAILABLE and not asked.session and unary.repeat_problem(asked.operation):
         status.trailers += NO_REPEAT
     return status
 
@@ -124,23 +142,22 @@ def _value(result: pb.Result) -> bytes | None:
     return result.value if result.HasField("value") else None
 
 
-def _get(operation: pb.Operation, header: pb.Header, result: pb.Result) -> pb.GetResponse:
+def _get(operation: pb.Operation, result: pb.Result) -> pb.GetResponse:
     if not result.HasField("value"):
-        return pb.GetResponse(header=header)
-    response = pb.GetResponse(header=header, found=True)
+        return pb.GetResponse()
+    response = pb.GetResponse(found=True)
     item = response.item  # filled in place, which saves a copy of the value
     item.key, item.value = operation.key, result.value
     item.revision, item.ttl_ms = result.revision, result.ttl_ms
     return response
 
 
-def _put(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.PutResponse:
-    return pb.PutResponse(header=header, revision=result.revision, previous=_value(result))
+def _put(_: pb.Operation, result: pb.Result) -> pb.PutResponse:
+    return pb.PutResponse(revision=result.revision, previous=_value(result))
 
 
-def _delete(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.DeleteResponse:
+def _delete(_: pb.Operation, result: pb.Result) -> pb.DeleteResponse:
     return pb.DeleteResponse(
-        header=header,
         revision=result.revision,
         deleted=result.deleted,
         more=result.more,
@@ -149,27 +166,27 @@ def _delete(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.DeleteR
     )
 
 
-def _compare_and_set(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.CompareAndSetResponse:
-    return pb.CompareAndSetResponse(header=header, revision=result.revision)
+def _compare_and_set(_: pb.Operation, result: pb.Result) -> pb.CompareAndSetResponse:
+    return pb.CompareAndSetResponse(revision=result.revision)
 
 
-def _increment(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.IncrementResponse:
-    return pb.IncrementResponse(header=header, revision=result.revision, number=result.number)
+def _increment(_: pb.Operation, result: pb.Result) -> pb.IncrementResponse:
+    return pb.IncrementResponse(revision=result.revision, number=result.number)
 
 
-def _touch(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.TouchResponse:
-    return pb.TouchResponse(header=header, revision=result.revision)
+def _touch(_: pb.Operation, result: pb.Result) -> pb.TouchResponse:
+    return pb.TouchResponse(revision=result.revision)
 
 
-def _scan(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.ScanResponse:
-    return pb.ScanResponse(header=header, page=result.page)
+def _scan(_: pb.Operation, result: pb.Result) -> pb.ScanResponse:
+    return pb.ScanResponse(page=result.page)
 
 
-def _txn(_: pb.Operation, header: pb.Header, result: pb.Result) -> pb.TxnResponse:
-    return pb.TxnResponse(header=header, result=result.txn)
+def _txn(_: pb.Operation, result: pb.Result) -> pb.TxnResponse:
+    return pb.TxnResponse(result=result.txn)
 
 
-_SHAPES: dict[str, Callable[[pb.Operation, pb.Header, pb.Result], Any]] = {
+_SHAPES: dict[str, Shape] = {
     "Get": _get,
     "Put": _put,
     "Delete": _delete,

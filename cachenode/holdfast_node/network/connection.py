@@ -1,0 +1,233 @@
+"""One accepted connection of a client: TLS, which protocol it speaks, and when it ends.
+
+Its first bytes decide between gRPC and the direct path. Input is handled only while its pacer has time;
+otherwise the connection stops reading until it is its turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import ssl
+import time
+from collections.abc import Callable
+from time import perf_counter
+from typing import Any, Final, cast
+
+from holdfast_raft.transport.tls import TlsSession
+
+from holdfast_node import limits
+from holdfast_node.network.direct_connection import AcceptedDirect
+from holdfast_node.network.grpc_connection import GrpcConnection
+from holdfast_node.network.http2 import PREFACE_START
+from holdfast_node.network.pacer import Pacer
+from holdfast_node.network.port import Port
+from holdfast_node.requests.caller import Credentials
+
+AGE_GRACE_S: Final = 60.0
+# All connections read into one buffer. A read of gRPC has at most some hundred calls, so it ends in a few ms.
+_BUFFER: Final = memoryview(bytearray(256 * limits.KIB))
+_FOR_GRPC: Final = _BUFFER[: 32 * limits.KIB]
+_FOR_WAITING: Final = _BUFFER[: 2 * limits.KIB]
+_NOT_HTTP2: Final = (
+    b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n"
+    b"This port serves gRPC, which needs HTTP/2. Health and metrics are on the node's HTTP port.\n"
+)
+
+
+class Connection(asyncio.BufferedProtocol):
+    """See the module docstring.
+
+    Attributes:
+        credentials: what the socket and TLS show of the client.
+        is_full: the socket takes no more output at present.
+    """
+
+    def __init__(
+        self, port: Port, tls: ssl.SSLContext | None, age_s: float, lost: Callable[[Connection], None]
+    ) -> None:
+        """age_s: when the client is asked to connect again, so that its certificate is checked again."""
+        self.credentials = Credentials(is_local=port.is_local)
+        self.is_full = False
+        self.grpc: GrpcConnection | None = None
+        self.direct: AcceptedDirect | None = None
+        self._port = port
+        self._lost = lost
+        self._transport: asyncio.Transport
+        self._tls = None if tls is None else TlsSession(tls, self._send)
+        self._pacer: Pacer = port.pacer if tls is None else port.handshake_pacer
+        self._first = b""  # before the protocol is known
+        self._waiting = b""  # for the pacer
+        self._silent_checks = self._unopened_checks = 0
+        self._is_closed = False
+        self._valid_until = math.inf
+        self._age_s = age_s
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self.credentials = self.credentials._replace(peer=_peer(transport.get_extra_info("peername")))
+        if self._age_s < math.inf:
+            self._timer = asyncio.get_running_loop().call_later(
+                self._age_s * random.uniform(0.9, 1), self._age
+            )
+
+    # ---- input ----
+
+    def get_buffer(self, _: int) -> memoryview:
+        return _BUFFER if self.direct else _FOR_GRPC if self._pacer.has_time else _FOR_WAITING
+
+    def buffer_updated(self, size: int) -> None:
+        self._silent_checks = 0
+        pacer = self._pacer
+        if self.direct is not None:  # its handler is a task, which takes a few frames in each pass
+            self._receive(_BUFFER[:size])
+        elif pacer.has_time and not self._waiting:
+            began = perf_counter()
+            self._receive(_BUFFER[:size])
+            pacer.spend(perf_counter() - began)
+        else:
+            if not self._waiting:
+                self._transport.pause_reading()
+                pacer.defer(self._resume)
+            self._waiting += _BUFFER[:size]
+
+    def _resume(self) -> None:
+        data, self._waiting = self._waiting, b""
+        if not self._is_closed:
+            self._transport.resume_reading()
+            self._receive(data)
+
+    def _receive(self, data: Any) -> None:
+        if self._tls is not None:
+            encrypted, data = data, bytearray()
+            try:
+                self._tls.receive(encrypted, data)
+            except ssl.SSLError:
+                self.close()  # after the alert that names the cause
+                return
+        if self.grpc is not None:
+            self.grpc.receive(data)
+        elif self.direct is not None:
+            self.direct.receive(data)
+        else:
+            self._open(self._first + data)
+
+    def _open(self, first: bytes) -> None:
+        """Chooses the protocol once its first bytes have come."""
+        port, self._first = self._port, first
+        if len(first) < len(PREFACE_START):
+            return
+        self._first, self._pacer = b"", port.pacer
+        if self._tls is not None and self._tls.certificate:
+            self._take_certificate(self._tls.certificate)
+        if time.time() > self._valid_until:  # a session of TLS 1.2 can be resumed without a check
+            self.abort()
+        elif first.startswith(PREFACE_START):
+            self.grpc = GrpcConnection(self, port)
+            self.grpc.receive(first)
+        elif first[0] == 0 and port.direct is not None:  # the length of a short message
+            self.direct = AcceptedDirect(self, self._transport, port)
+            self.direct.receive(first)
+        else:
+            self.write(_NOT_HTTP2 if first[:3].isalpha() else b"")
+            self.close()
+
+    def _take_certificate(self, found: Any) -> None:
+        common = [name for part in found.get("subject", ()) for kind, name in part if kind == "commonName"]
+        self.credentials = self.credentials._replace(
+            common_names=tuple(common[:1]),
+            dns_names=tuple(name for kind, name in found.get("subjectAltName", ()) if kind == "DNS"),
+        )
+        self._valid_until = ssl.cert_time_to_seconds(found["notAfter"])
+
+    # ---- output ----
+
+    def write(self, data: bytes, /) -> None:
+        """Encrypts and sends."""
+        if data and not self._transport.is_closing():
+            if self._tls is None:
+                self._transport.write(data)
+            else:
+                self._tls.write(data)
+
+    def _send(self, data: bytes) -> None:
+        if not self._transport.is_closing():
+            self._transport.write(data)
+
+    def unwritten_bytes(self) -> int:
+        return self._transport.get_write_buffer_size()
+
+    def pause_writing(self) -> None:
+        self.is_full = True
+        if self.direct is not None:
+            self.direct.pause_writing()
+
+    def resume_writing(self) -> None:
+        self.is_full, self._silent_checks = False, 0
+        if self.direct is not None:
+            self.direct.resume_writing()
+        elif self.grpc is not None:
+            self.grpc.flush_soon()
+
+    # ---- the end ----
+
+    def check(self) -> None:
+        """Ends the connection if its client is gone or stuck. Called every `limits.CHECK_S`.
+
+        It counts checks, not seconds, so a pause of this process blames no client.
+        """
+        if self._waiting or not self.credentials.peer:  # or it has no transport yet
+            return
+        self._silent_checks += 1
+        if time.time() > self._valid_until:
+            self.abort()
+        elif self.direct is not None and not self._is_closed:
+            self.direct.check()  # the kernel's keepalives find a lost host
+        elif self.grpc is not None and self.grpc.h2.is_open and not self._is_closed:
+            self.grpc.check(self._silent_checks)
+            if self._silent_checks >= self._port.close_after_checks:
+                self.abort()
+        else:
+            self._unopened_checks += 1
+            if self._unopened_checks * limits.CHECK_S > limits.PREFACE_S + limits.CHECK_S:
+                self.abort()
+
+    def _age(self) -> None:
+        self.say_goodbye()
+        self._timer = asyncio.get_running_loop().call_later(min(self._age_s, AGE_GRACE_S), self.abort)
+
+    def say_goodbye(self) -> None:
+        """Asks the client to use another connection."""
+        if (speaker := self.grpc or self.direct) is None:
+            self.abort()
+        else:
+            speaker.say_goodbye()
+
+    def close(self) -> None:
+        """Ends the connection after its output has left."""
+        self._is_closed = True
+        self._transport.close()
+
+    def abort(self) -> None:
+        """Ends the connection now."""
+        self._is_closed = True
+        self._transport.abort()
+
+    def connection_lost(self, _: Exception | None) -> None:
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        speaker, self.grpc, self.direct, self._tls = self.grpc or self.direct, None, None, None  # cycles
+        if speaker is not None:
+            speaker.on_lost()
+        self._lost(self)
+
+
+def _peer(address: Any) -> str:
+    """As gRPC writes it."""
+    if not isinstance(address, tuple):
+        return "unix:"
+    host, port = address[:2]
+    return f"ipv6:%5B{host}%5D:{port}" if ":" in host else f"ipv4:{host}:{port}"

@@ -1,0 +1,101 @@
+"""A connection of the direct path: Cache.Stream without gRPC. See docs/design/direct-path.md.
+
+Whatever is wrong with a connection, it is closed. Its client continues on gRPC, which names the cause.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Any
+
+from holdfast._shared.network.direct import (
+    EOF,
+    MESSAGE_BYTES_MAX,
+    OPENING,
+    READ_AHEAD_BYTES,
+    DirectConnection,
+    framed,
+)
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError
+
+from holdfast_node import limits
+from holdfast_node.network.grpc_connection import Socket
+from holdfast_node.network.port import Port
+from holdfast_node.node.forwarder import NODE_KEY
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.caller import Credentials
+
+
+class AcceptedDirect(DirectConnection):
+    """The node's side. It runs the handler in a task, which ends with the connection."""
+
+    def __init__(self, socket: Socket, transport: asyncio.Transport, port: Port) -> None:
+        super().__init__()
+        self.connection_made(transport)
+        self.held_bytes = 0
+        self._socket, self._port = socket, port
+        self._stalled_checks = 0
+        self.task = asyncio.create_task(self._serve())
+
+    async def _serve(self) -> None:
+        port = self._port
+        assert port.direct is not None, "only then is a connection direct"
+        with contextlib.suppress(OSError, HoldfastError), contextlib.ExitStack() as stack:
+            stack.callback(self.cancel)
+            async with asyncio.timeout(limits.PREFACE_S):
+                credentials = await self._open()
+            call = Call(port.caller_of(credentials), port.now())
+            call.stream = self
+            await port.direct(None, call)
+
+    async def _open(self) -> Credentials:
+        """Reads the first message. Raises ConnectionError."""
+        first = await self.read(limits.HEADER_BYTES_MAX)
+        if first is EOF or not first.startswith(OPENING):
+            raise ConnectionError("not a client of the direct path")
+        authorization = first.removeprefix(OPENING).decode("ascii", "replace")
+        scheme, _, secret = authorization.partition(" ")
+        if scheme == NODE_KEY:
+            return self._socket.credentials._replace(node_secret=secret)
+        return self._socket.credentials._replace(authorization=authorization or None)
+
+    def receive(self, data: bytes | memoryview) -> None:
+        """Takes decrypted bytes."""
+        self._stalled_checks = 0
+        self.data_received(data)  # type: ignore[arg-type]  # it only appends them
+        if len(self._buffer) > READ_AHEAD_BYTES and not self._port.received.hold(self, len(self._buffer)):
+            self.evict()
+
+    async def read(self, bytes_max: int = MESSAGE_BYTES_MAX) -> Any:
+        message = await DirectConnection.read(self, bytes_max)
+        if self.held_bytes:
+            self._port.received.hold(self, 0)
+        return message
+
+    def _send(self, data: bytes) -> None:
+        self._socket.write(data)
+
+    def evict(self) -> None:
+        """The node has no memory for its frame."""
+        self._port.received.hold(self, 0)
+        self.cancel()
+
+    def check(self) -> None:
+        """Closes the connection if the client has stopped in the middle of a frame."""
+        is_waited_for = self._buffer and self._readable is not None and not self._readable.done()
+        self._stalled_checks = self._stalled_checks + 1 if is_waited_for else 0
+        if self._stalled_checks > limits.REQUEST_CHECKS_MAX:
+            self.cancel()
+
+    def say_goodbye(self) -> None:
+        """Asks the client to use another connection."""
+        if not self._transport.is_closing():
+            self._send(framed(wire.GOODBYE))
+
+    def on_lost(self) -> None:
+        """The socket is closed."""
+        self._port.received.hold(self, 0)
+        self.connection_lost(None)
+        self.task.cancel()

@@ -1,0 +1,357 @@
+"""One gRPC call on an HTTP/2 stream: headers, message framing, compression, deadline and status.
+
+Invariants:
+- A unary request starts when the client has sent all of it.
+- A stream of requests is read only as far as its handler reads it, plus one window.
+- Received bytes count against the node's budget (memory.py) until they are read, or until the call ends.
+
+Source: doc/PROTOCOL-HTTP2.md of grpc/grpc.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import struct
+import zlib
+from typing import Any, Final, Protocol
+from urllib.parse import quote
+
+from holdfast._shared.network.direct import EOF, TURN_MESSAGES
+from holdfast.errors import Reason, error
+
+from holdfast_node import limits
+from holdfast_node.network.http2 import CANCEL, NO_ERROR, Headers, Http2
+from holdfast_node.network.port import Port
+from holdfast_node.requests.call import Call, Code, StatusError
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.methods import Method
+
+WRITE_AHEAD_BYTES: Final = 16 * limits.KIB
+"""A handler may go on while its stream has less than this to send."""
+UNCOUNTED_BYTES: Final = limits.KIB
+"""A request up to this size is not counted. The limit on calls bounds their sum."""
+
+_PREFIX: Final = struct.Struct(">BI")  # whether the message is compressed, and its length
+_HEAD: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
+_OK: Final = ((b"grpc-status", b"0"),)
+_ACCEPTED: Final = (("grpc-accept-encoding", "identity,deflate,gzip"),)
+_WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
+_UNIT_S: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
+_PRINTABLE: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
+
+
+class Owner(Protocol):
+    """The connection of a call: grpc_connection.py."""
+
+    h2: Http2
+    port: Port
+    blocked: set[GrpcCall]
+
+    def flush_soon(self) -> None: ...
+
+
+def timeout_of(header: bytes) -> float | None:
+    """The seconds of a grpc-timeout. None: it is malformed; grpcio ignores such a header too."""
+    digits = header[:-1]
+    if digits.isdigit() and len(digits) <= 16 and header[-1] in _UNIT_S:
+        return int(digits) * _UNIT_S[header[-1]]
+    return None
+
+
+class GrpcCall(Call):
+    """See the module docstring. It is its own `Call.stream`."""
+
+    __slots__ = (
+        "_buffer",
+        "_has_head",
+        "_in_a_row",
+        "_is_finished",
+        "_number",
+        "_owner",
+        "_readable",
+        "_timer",
+        "_unconsumed",
+        "_writable",
+        "encoding",
+        "held_bytes",
+        "is_complete",
+        "method",
+        "stalled_checks",
+    )
+
+    def __init__(
+        self, owner: Owner, number: int, method: Method, caller: Caller, now: float, timeout_s: float | None
+    ) -> None:
+        Call.__init__(self, caller, now, timeout_s)
+        self._owner = owner
+        self._number = number
+        self.method = method
+        self.encoding: bytes | None = None
+        self.is_complete = False  # the client has sent everything
+        self.held_bytes = 0  # as counted by the budget
+        self.stalled_checks = 0
+        self._buffer: bytearray | None = None
+        self._is_finished = self._has_head = False
+        self._timer: asyncio.TimerHandle | None = None
+        if method.gives_stream:
+            self.stream = self
+            self._readable: asyncio.Future[None] | None = None
+            self._writable: asyncio.Future[None] | None = None
+            self._unconsumed = self._in_a_row = 0
+
+    def start(self, data: bytes = b"") -> None:
+        """Passes the call to its handler."""
+        if self.timeout_s is not None and not self.method.is_quick:  # a quick one keeps its deadline itself
+            left_s = self.began + min(self.timeout_s, 1e8) - self._owner.port.now()
+            self._timer = asyncio.get_running_loop().call_later(left_s, self._expire)
+        self._owner.port.methods.start(self.method, data, self)
+
+    def _expire(self) -> None:
+        self.finish(StatusError(Code.DEADLINE_EXCEEDED, "the deadline of the call has passed"))
+        self.end()
+
+    # ---- requests ----
+
+    def on_data(self, data: bytes, is_last: bool, /) -> None:
+        """Takes a part of the request."""
+        size, h2 = len(data), self._owner.h2
+        self.is_complete, self.stalled_checks = is_last, 0
+        if self._is_finished:
+            h2.consume(self._number, size)
+        elif self.method.takes_stream:
+            self._unconsumed += size
+            self._append(data)
+            if self._readable is not None and not self._readable.done():
+                self._readable.set_result(None)
+        else:
+            h2.consume(self._number, size)
+            is_whole = is_last and self._buffer is None and 5 <= size <= UNCOUNTED_BYTES
+            if is_whole and _PREFIX.unpack_from(data) == (0, size - 5):
+                self.start(data[5:])  # the hot path
+            elif self._append(data):
+                self._start_if_complete()
+
+    def _append(self, data: bytes) -> bool:
+        """Returns whether there is memory for it."""
+        if self._buffer is None:
+            self._buffer = bytearray()
+        self._buffer += data
+        return self._hold(len(self._buffer))
+
+    def _hold(self, size_bytes: int) -> bool:
+        counted = size_bytes if size_bytes > UNCOUNTED_BYTES else 0
+        if counted == self.held_bytes or self._owner.port.received.hold(self, counted):
+            return True
+        self.evict()
+        return False
+
+    def evict(self) -> None:
+        """Refuses the call, because the node has no memory for its request."""
+        message = (
+            f"the node holds {limits.NODE_RECEIVED_BYTES_MAX} bytes of requests: retry, with fewer at a time"
+        )
+        busy = error(Reason.BUSY, message, retry_after_ms=500)
+        self.fail(self._owner.port.methods.status_of(busy))
+
+    def _start_if_complete(self) -> None:
+        assert self._buffer is not None
+        try:
+            end = self._message_end()
+            if end and len(self._buffer) > end:
+                raise self._invalid(
+                    "the method takes one request, and a second one follows", Code.UNIMPLEMENTED
+                )
+            if not self.is_complete:
+                return
+            if not end:
+                raise (
+                    self._cut_off()
+                    if self._buffer
+                    else self._invalid("no request was sent", Code.UNIMPLEMENTED)
+                )
+            data = self._take(end)
+        except StatusError as status:
+            self.fail(status.with_traceback(None))
+            return
+        self._buffer = None
+        if self._hold(len(data)):
+            self._owner.port.received.protect(self)
+            self.start(data)
+
+    def _message_end(self) -> int:
+        """Where the first message of the buffer ends; 0: it is not complete. Raises StatusError."""
+        if self._buffer is None or len(self._buffer) < 5:
+            return 0
+        flag, size = _PREFIX.unpack_from(self._buffer)
+        if flag > 1:
+            raise self._invalid(f"a message begins with the byte {flag}, so this is not gRPC", Code.INTERNAL)
+        if size > self._owner.port.message_bytes_max:
+            raise self._too_large(f"{size} bytes")
+        return 5 + size if len(self._buffer) >= 5 + size else 0
+
+    def _take(self, end: int) -> bytes:
+        """Removes the first message from the buffer. Raises StatusError."""
+        assert self._buffer is not None
+        is_compressed, data = self._buffer[0], bytes(memoryview(self._buffer)[5:end])
+        del self._buffer[:end]
+        return self._decompressed(data) if is_compressed else data
+
+    def _decompressed(self, data: bytes) -> bytes:
+        if self.encoding in (None, b"identity"):
+            raise self._invalid("a message is compressed, but grpc-encoding names no method", Code.INTERNAL)
+        if self.encoding not in _WINDOW_BITS:
+            status = self._invalid(
+                f"grpc-encoding {self.encoding!r:.40} is unknown: use gzip", Code.UNIMPLEMENTED
+            )
+            status.trailers += _ACCEPTED
+            raise status
+        size_max, inflater = (
+            self._owner.port.message_bytes_max,
+            zlib.decompressobj(_WINDOW_BITS[self.encoding]),
+        )
+        try:
+            plain = inflater.decompress(data, size_max + 1)
+        except zlib.error as problem:
+            raise self._invalid(f"a compressed message is damaged: {problem}", Code.INTERNAL) from None
+        if len(plain) > size_max:
+            raise self._too_large("more after decompression")
+        if not inflater.eof or inflater.unused_data:
+            raise self._invalid("a compressed message is cut off, or has bytes after its end", Code.INTERNAL)
+        return plain
+
+    def _too_large(self, size: str) -> StatusError:
+        message = f"a message may have {self._owner.port.message_bytes_max} bytes, this one has {size}"
+        return self._invalid(message, Code.RESOURCE_EXHAUSTED)
+
+    def _cut_off(self) -> StatusError:
+        return self._invalid("the request ends in the middle of a message", Code.INTERNAL)
+
+    def _invalid(self, message: str, code: Code) -> StatusError:
+        return self._owner.port.methods.status_of(error(Reason.INVALID, message), code)
+
+    async def read(self) -> Any:
+        """The next request of a stream, or EOF. Raises StatusError."""
+        self._in_a_row += 1
+        if self._in_a_row > TURN_MESSAGES:
+            self._in_a_row = 0
+            await asyncio.sleep(0)
+        while not (end := self._message_end()):
+            if self.is_complete:
+                if self._buffer:
+                    raise self._cut_off()
+                return EOF
+            self._consume()  # all that the buffer has is a part of the next message
+            self._in_a_row = 0
+            self._readable = asyncio.get_running_loop().create_future()
+            await self._readable
+        self._readable = None
+        data = self._take(end)
+        self._hold(len(self._buffer or b""))
+        self._owner.port.received.renew(self)
+        return data
+
+    def _consume(self) -> None:
+        if self._unconsumed:
+            self._owner.h2.consume(self._number, self._unconsumed)
+            self._unconsumed = 0
+            self._owner.flush_soon()
+
+    # ---- responses ----
+
+    async def write(self, data: bytes, /) -> None:
+        """Sends one response of a stream. Returns when most of it has left."""
+        if self._is_finished:
+            return
+        owner = self._owner
+        if not self._has_head:
+            self._has_head = True
+            owner.h2.send_headers(self._number, _HEAD)
+        owner.h2.send_data(self._number, _PREFIX.pack(0, len(data)) + data)
+        owner.flush_soon()
+        if owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES:
+            owner.blocked.add(self)
+            self._writable = asyncio.get_running_loop().create_future()
+            await self._writable
+
+    def wake_writer(self) -> None:
+        """Called after output has left, while this call is in `Owner.blocked`."""
+        if self._owner.h2.queued_bytes(self._number) <= WRITE_AHEAD_BYTES:
+            self._owner.blocked.discard(self)
+            if self._writable is not None and not self._writable.done():
+                self._writable.set_result(None)
+
+    def finish(self, outcome: bytes | StatusError | None) -> None:
+        """Sends the response of a unary call, or the status. None: a stream has ended well. Idempotent."""
+        if self._is_finished:
+            return
+        self._is_finished = True
+        owner = self._owner
+        if type(outcome) is bytes:
+            owner.h2.respond(self._number, _HEAD, _PREFIX.pack(0, len(outcome)) + outcome, _OK)
+        else:
+            trailers = _trailers(outcome) if isinstance(outcome, StatusError) else _OK
+            if self._has_head:
+                owner.h2.send_trailers(self._number, trailers)
+            else:  # "trailers only": a gRPC client may retry such a call by itself
+                owner.h2.send_headers(self._number, (*_HEAD, *trailers), is_last=True)
+            self._drop_input()
+        owner.h2.unsolicited = 0
+        owner.flush_soon()
+
+    def fail(self, status: StatusError) -> None:
+        """Ends the call from this side, and cancels its handler."""
+        self.finish(status)
+        self.end()
+
+    def _drop_input(self) -> None:
+        self._buffer = None
+        if self.held_bytes:
+            self._owner.port.received.hold(self, 0)
+        if self.method.takes_stream:
+            self._consume()
+
+    # ---- the end ----
+
+    def check(self) -> None:
+        """Ends a call whose client has stopped in the middle of a request, or takes no response."""
+        if self._is_finished:
+            self.stalled_checks += 1
+            is_sent = not self._owner.h2.queued_bytes(self._number)
+            if self.stalled_checks > (1 if is_sent else limits.RESPONSE_CHECKS_MAX):
+                self._owner.h2.reset(self._number, NO_ERROR if is_sent else CANCEL)
+                self._owner.flush_soon()
+        elif not self.is_complete and (not self.method.takes_stream or (self._buffer and self._readable)):
+            self.stalled_checks += 1
+            if self.stalled_checks > limits.REQUEST_CHECKS_MAX:
+                seconds = limits.REQUEST_CHECKS_MAX * limits.CHECK_S
+                late = error(Reason.DEADLINE, f"the rest of the request has not come for {seconds:g} s")
+                self.fail(self._owner.port.methods.status_of(late))
+
+    def on_close(self) -> None:
+        """The stream has ended: the response has left, or the client has cancelled the call."""
+        self._is_finished = True
+        self._owner.port.calls.open -= 1
+        if self._timer is not None:
+            self._timer.cancel()
+        if self.method.gives_stream:
+            self._owner.blocked.discard(self)
+            self._drop_input()
+            del self.stream  # a cycle
+        elif self.held_bytes:
+            self._drop_input()
+        self.end()
+
+
+def _trailers(status: StatusError) -> Headers:
+    return (
+        (b"grpc-status", b"%d" % status.code),
+        (b"grpc-message", quote(status.message, _PRINTABLE, errors="replace").strip().encode()),
+        *(
+            (
+                name.encode(),
+                value.encode() if isinstance(value, str) else base64.b64encode(value).rstrip(b"="),
+            )
+            for name, value in status.trailers
+        ),
+    )

@@ -1,0 +1,215 @@
+"""A connection that speaks gRPC: turns HTTP/2 streams into calls, and sends their output."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, Protocol
+
+from holdfast.errors import Reason, error
+
+from holdfast_node import limits
+from holdfast_node.access.gate import NODE
+from holdfast_node.network.grpc_call import GrpcCall, timeout_of
+from holdfast_node.network.http2 import ENHANCE_YOUR_CALM, REFUSED_STREAM, BrokenError, Headers, Http2
+from holdfast_node.network.port import Port
+from holdfast_node.node.forwarder import FOR_KEY, FORWARDED_KEY, NODE_KEY
+from holdfast_node.requests.call import Code, StatusError
+from holdfast_node.requests.caller import Caller, Credentials
+
+log = logging.getLogger(__name__)
+
+AUTHORIZATION_BYTES_MAX: Final = 512
+"""No API token is longer, so the rest is not kept."""
+_NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
+_NOT_GRPC: Final = b"This port serves gRPC. Health and metrics are on the node's HTTP port.\n"
+
+
+class Socket(Protocol):
+    """The connection below: connection.py."""
+
+    credentials: Credentials
+    is_full: bool
+
+    def write(self, data: bytes, /) -> None: ...
+    def unwritten_bytes(self) -> int: ...
+    def close(self) -> None: ...
+    def abort(self) -> None: ...
+
+
+class GrpcConnection:
+    """See the module docstring.
+
+    Attributes:
+        blocked: calls that wait until their response has left.
+        held_bytes: of responses that wait for the client.
+    """
+
+    __slots__ = (
+        "_authorization",
+        "_caller",
+        "_is_flush_due",
+        "_is_leaving",
+        "_socket",
+        "blocked",
+        "h2",
+        "held_bytes",
+        "port",
+    )
+
+    def __init__(self, socket: Socket, port: Port) -> None:
+        self.port = port
+        self.h2 = Http2(self._accept, port.window_bytes)
+        self.blocked: set[GrpcCall] = set()
+        self.held_bytes = 0
+        self._socket = socket
+        self._is_flush_due = self._is_leaving = False
+        # The latest caller. Only who it is is kept: its rights are looked up for each call.
+        self._authorization: bytes | None = None
+        self._caller = port.caller_of(socket.credentials)
+        self.flush_soon()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a unary call is open, or may still be on its way."""
+        calls = self.h2.streams.values()
+        return self.h2.on_pong is not None or any(not call.method.gives_stream for call in calls)
+
+    def receive(self, data: bytes | memoryview) -> None:
+        """Starts the calls that these bytes complete."""
+        h2 = self.h2
+        try:
+            if h2.receive(data) or h2.is_over:
+                self.flush_soon()
+        except BrokenError as problem:
+            self._break(problem)
+        if h2.unsolicited > limits.PINGS_MAX:
+            self._break(h2.broken("too_many_pings", ENHANCE_YOUR_CALM))  # gRPC clients know this text
+
+    def _break(self, problem: BrokenError) -> None:
+        log.debug("rpc.connection_broken peer=%s: %s", self._socket.credentials.peer, problem)
+        self._socket.write(problem.farewell)
+        self._socket.close()
+
+    def _accept(self, number: int, headers: Headers, is_last: bool) -> None:
+        fields, port = dict(headers), self.port
+        if port.calls.open >= limits.NODE_CALLS_MAX:
+            self.h2.reset(number, REFUSED_STREAM)  # so the client knows that it never started
+            self.flush_soon()
+            return
+        if not (
+            fields.get(b"content-type", b"").startswith(b"application/grpc") and fields[b":method"] == b"POST"
+        ):
+            self._refuse_http(number, fields)
+            return
+        authorization, timeout = fields.get(b"authorization"), fields.get(b"grpc-timeout")
+        if authorization != self._authorization or _NODE in fields:
+            caller = self._caller_of(fields)
+        else:
+            caller = self._caller
+        method = port.methods.find(fields[b":path"])
+        call = GrpcCall(self, number, method, caller, port.now(), timeout_of(timeout) if timeout else None)
+        call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
+        call.encoding = fields.get(b"grpc-encoding")
+        self.h2.streams[number] = call
+        port.calls.open += 1
+        if (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
+            message = f"the metadata of a call may have {limits.HEADER_BYTES_MAX} bytes, these have {size}"
+            call.fail(port.methods.status_of(error(Reason.INVALID, message), Code.RESOURCE_EXHAUSTED))
+        elif method.takes_stream:
+            call.start()
+        if is_last:
+            call.on_data(b"", True)
+
+    def _caller_of(self, fields: dict[bytes, bytes]) -> Caller:
+        def text(name: bytes) -> str | None:
+            return fields[name][:AUTHORIZATION_BYTES_MAX].decode(errors="replace") if name in fields else None
+
+        credentials = self._socket.credentials._replace(authorization=text(b"authorization"))
+        if _NODE in fields and self.port.trusts_nodes:
+            acting_for = text(_FOR)
+            credentials = credentials._replace(
+                node_secret=text(_NODE), acting_for=NODE if acting_for is None else acting_for
+            )
+            return self.port.caller_of(credentials)
+        self._authorization, self._caller = fields.get(b"authorization"), self.port.caller_of(credentials)
+        return self._caller
+
+    def _refuse_http(self, number: int, fields: dict[bytes, bytes]) -> None:
+        status = b"415" if fields[b":method"] == b"POST" else b"405"
+        head = ((b":status", status), (b"content-type", b"text/plain"))
+        if fields[b":method"] == b"HEAD" or self.held_bytes:
+            self.h2.send_headers(number, head, is_last=True)
+        else:
+            self.h2.respond(number, head, _NOT_GRPC, ((b"grpc-status", b"%d" % Code.INTERNAL),))
+        self.flush_soon()
+
+    # ---- output ----
+
+    def flush_soon(self) -> None:
+        """Sends the output in the next pass of the loop."""
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self.port.calls.flush_soon(self)
+
+    def flush(self) -> None:
+        """Sends what the client's windows and its socket have room for."""
+        self._is_flush_due = False
+        h2, socket = self.h2, self._socket
+        if not (socket.is_full or h2.is_over):
+            try:
+                socket.write(h2.output())
+            except BrokenError as problem:
+                self._break(problem)
+            for call in list(self.blocked):
+                call.wake_writer()
+        if h2.is_over:
+            socket.close()
+        elif (size := h2.queued_bytes() + (socket.is_full and socket.unwritten_bytes())) or self.held_bytes:
+            self.port.untaken.hold(self, size)
+
+    def evict(self) -> None:
+        """Closes the connection, because its client does not take its responses."""
+        log.warning(
+            "rpc.client_too_slow peer=%s: it has not taken its responses", self._socket.credentials.peer
+        )
+        self._socket.abort()
+
+    # ---- the end ----
+
+    def check(self, silent_checks: int) -> None:
+        """Called every `limits.CHECK_S`."""
+        self.h2.unsolicited = 0
+        if silent_checks == self.port.ping_after_checks:
+            self.h2.ping()
+            self.flush_soon()
+        for call in list(self.h2.streams.values()):
+            call.check()
+
+    def say_goodbye(self) -> None:
+        """Asks the client to use another connection. Calls that are on their way are still served."""
+        if not self._is_leaving:
+            self._is_leaving = True
+            self.h2.announce_goodbye()
+            self.h2.on_pong = self._accept_no_more
+            self.flush_soon()
+
+    def _accept_no_more(self) -> None:
+        self.h2.on_pong = None
+        self.h2.say_goodbye()
+        self.flush_soon()
+
+    def end_streams(self, status: StatusError) -> None:
+        """Ends the streaming calls. A unary one may have taken effect, which this status would deny."""
+        for call in list(self.h2.streams.values()):
+            if call.method.gives_stream:
+                call.fail(status)
+        self.flush()
+
+    def on_lost(self) -> None:
+        """The socket is closed."""
+        h2 = self.h2
+        h2.is_over = True
+        self.port.untaken.hold(self, 0)
+        while h2.streams:
+            h2.streams.popitem()[1].on_close()
+        h2.release()

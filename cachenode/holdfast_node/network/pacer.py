@@ -1,0 +1,53 @@
+"""Bounds the time that one kind of input takes in a pass of the event loop.
+
+A long pass delays heartbeats and all other callers. So input that arrives after the time is used up waits
+for a later pass, in the order of its arrival.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from time import perf_counter
+
+
+class Pacer:
+    """One kind of input. has_time: it may be handled now; then call `spend`."""
+
+    __slots__ = ("_is_scheduled", "_loop", "_pass_s", "_spent_s", "_waiting", "has_time")
+
+    def __init__(self, pass_s: float) -> None:
+        self.has_time = True
+        self._loop = asyncio.get_running_loop()
+        self._pass_s = pass_s
+        self._spent_s = 0.0
+        self._is_scheduled = False
+        self._waiting: deque[Callable[[], None]] = deque()
+
+    def spend(self, seconds: float) -> None:
+        """Counts work. Short pieces add up over several passes, which saves a callback for each."""
+        self._spent_s += seconds
+        if self._spent_s > self._pass_s:
+            self.has_time = False
+            self._schedule()
+
+    def defer(self, work: Callable[[], None]) -> None:
+        """Runs `work` in a later pass."""
+        self._waiting.append(work)
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._next_pass)
+
+    def _next_pass(self) -> None:
+        self._is_scheduled, began = False, perf_counter()
+        try:
+            while self._waiting and perf_counter() - began < self._pass_s:
+                self._waiting.popleft()()
+        finally:
+            self._spent_s, self.has_time = perf_counter() - began, not self._waiting
+            if self._waiting:
+                self._schedule()

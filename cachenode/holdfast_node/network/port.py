@@ -1,0 +1,73 @@
+"""What the connections of one port share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from holdfast_node import limits
+from holdfast_node.network.memory import Received, Untaken
+from holdfast_node.network.pacer import Pacer
+from holdfast_node.requests.caller import Caller, Credentials
+from holdfast_node.requests.methods import Handler, Methods
+
+
+class Flushable(Protocol):
+    """A connection with output."""
+
+    def flush(self) -> None: ...
+
+
+class Calls:
+    """The gRPC calls of all ports. Each connection sends the output of one pass of the loop together."""
+
+    __slots__ = ("_loop", "_unflushed", "open")
+
+    def __init__(self) -> None:
+        self.open = 0
+        self._loop = asyncio.get_running_loop()
+        self._unflushed: list[Flushable] = []
+
+    def flush_soon(self, connection: Flushable) -> None:
+        """Call this once until the connection is flushed."""
+        if not self._unflushed:
+            self._loop.call_soon(self._flush)
+        self._unflushed.append(connection)
+
+    def _flush(self) -> None:
+        connections, self._unflushed = self._unflushed, []
+        for connection in connections:
+            connection.flush()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Port:
+    """The defaults are those of the main port.
+
+    Attributes:
+        direct: serves a stream of the direct path; None: the port has no direct path.
+        pacer, handshake_pacer: for requests, and for TLS handshakes.
+        window_bytes: how much of a stream a client may send ahead. What the node has not read, it cannot
+            refuse, so an overloaded node would spend its time on requests that have already expired.
+        ping_after_checks, close_after_checks: of a silent connection, in intervals of `limits.CHECK_S`.
+        is_local: whoever connects is an administrator.
+        trusts_nodes: a node may call for another user here.
+    """
+
+    now: Callable[[], float]
+    caller_of: Callable[[Credentials], Caller]
+    calls: Calls
+    received: Received
+    untaken: Untaken
+    methods: Methods
+    pacer: Pacer
+    handshake_pacer: Pacer
+    direct: Handler | None = None
+    message_bytes_max: int = limits.MESSAGE_BYTES_MAX
+    window_bytes: int = 256 * limits.KIB
+    ping_after_checks: int = 2
+    close_after_checks: int = 4
+    is_local: bool = False
+    trusts_nodes: bool = True

@@ -1,0 +1,231 @@
+"""The server for clients: its listeners and connections, from the start to a stop without failed calls.
+
+All listeners share one set of limits. The main port and `direct_port` serve gRPC and the direct path.
+`device_port` has methods and keepalives of its own, and less time in each pass of the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import itertools
+import logging
+import math
+import os
+import resource
+import socket
+import ssl
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from holdfast.errors import Reason, error
+
+from holdfast_node import limits
+from holdfast_node.config import Config, split_address
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.connection import Connection
+from holdfast_node.network.listener import Listener, bind
+from holdfast_node.network.memory import Received, Untaken
+from holdfast_node.network.pacer import Pacer
+from holdfast_node.network.port import Calls, Port
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler, Methods
+
+log = logging.getLogger(__name__)
+
+ADMIN_SOCKET: Final = "admin.sock"
+RESERVED_FILES: Final = 2048
+"""File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
+DEVICE_SHARE: Final = 0.9
+"""Of the connections, so that a fleet leaves some for other callers."""
+REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
+"""The time of each pass of the event loop for these kinds of input."""
+DRAIN_S: Final = 1.0
+"""At shutdown: how long unary calls are still served."""
+GRACE_S: Final = 0.5
+"""After that: how long clients get to take their last responses."""
+UNANSWERED_MS: Final = 10_000
+"""The kernel ends a connection whose client takes no bytes for this long."""
+_SLOTS: Final = 14  # the connections are checked in this many groups
+_POLL_S: Final = 0.005
+
+
+def check_free(address: str) -> None:
+    """Raises PortInUseError if another process listens there.
+
+    The port is opened last. This check reports a port in use before the data is loaded.
+    """
+    for probe in bind(*split_address("address", address), "gRPC"):
+        probe.close()
+
+
+class Server:
+    """See the module docstring."""
+
+    def __init__(self, config: Config, context: NodeContext, tls: NodeCertificates | None) -> None:
+        self._config = config
+        self._context = context
+        self._tls = tls
+        self._loop = asyncio.get_running_loop()
+        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self._connections_max = min(config.connections_max, max(files - RESERVED_FILES, files // 2))
+        self._listeners: list[Listener] = []
+        self._slots: list[set[Connection]] = [set() for _ in range(_SLOTS)]
+        self._next_slot = itertools.cycle(self._slots)
+        self._count = 0
+        self._opening: set[asyncio.Task[None]] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._main: Port | None = None
+        self._has_warned = False
+
+    def open(self, methods: Methods, for_devices: Methods, direct: Handler) -> None:
+        """Starts to listen. Raises PortInUseError."""
+        config, context = self._config, self._context
+        host, number = split_address("address", config.address)
+        self._main = main = Port(
+            now=context.now,
+            caller_of=context.caller,
+            calls=Calls(),
+            received=Received(context.now),
+            untaken=Untaken(),
+            methods=methods,
+            pacer=Pacer(REQUESTS_S),
+            handshake_pacer=Pacer(HANDSHAKES_S),
+            direct=direct if config.direct else None,
+        )
+        self._listen(bind(host, number, "gRPC"), main)
+        if config.direct and config.direct_port not in (0, number):
+            self._listen(bind(host, config.direct_port, "the direct path (`direct_port`)"), main)
+        if config.device_port:
+            devices = dataclasses.replace(
+                main,
+                methods=for_devices,
+                pacer=Pacer(DEVICES_S),
+                handshake_pacer=Pacer(HANDSHAKES_S),
+                direct=None,
+                message_bytes_max=limits.DEVICE_MESSAGE_BYTES_MAX,
+                window_bytes=64 * limits.KIB,
+                ping_after_checks=round(240 / limits.CHECK_S),  # each ping wakes a radio
+                close_after_checks=round(300 / limits.CHECK_S),
+                trusts_nodes=False,
+            )
+            self._listen(bind(host, config.device_port, "devices (`device_port`)"), devices, for_devices=True)
+        if self._tls is not None and (local := _admin_socket(config.data_dir)):
+            port = dataclasses.replace(main, is_local=True, direct=None)
+            self._listeners.append(Listener([local], lambda accepted, _: self._serve(accepted, port, None)))
+
+    def _listen(self, sockets: list[socket.socket], port: Port, *, for_devices: bool = False) -> None:
+        for each in () if for_devices else sockets:  # connections inherit the option
+            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
+        accept = partial(self._accept, port, for_devices)
+        self._listeners.append(Listener(sockets, accept, silent_max=min(self._connections_max, 1024)))
+
+    def _accept(self, port: Port, for_devices: bool, accepted: socket.socket, is_tls: bool) -> None:
+        tls = self._tls
+        takes_plaintext = tls is None or (tls.accepts_plaintext and not for_devices)
+        if self._count >= self._connections_max * (DEVICE_SHARE if for_devices else 1):
+            if not self._has_warned:
+                log.warning("node.connections_max: %d are open, so further ones are closed", self._count)
+            self._has_warned = True
+            accepted.close()
+        elif tls is not None and is_tls:
+            self._serve(accepted, port, tls.serving_context())
+        elif takes_plaintext and not is_tls:
+            self._serve(accepted, port, None)
+        else:
+            _say_no(accepted, is_tls)
+
+    def _serve(self, accepted: socket.socket, port: Port, tls: ssl.SSLContext | None) -> None:
+        settings, slot = self._config.tls, next(self._next_slot)
+        age_s = math.inf if settings is None else settings.connection_age_ms / 1000
+        connection = Connection(port, tls, age_s, partial(self._lost, slot))
+        self._count += 1
+        self._opening.add(task := self._loop.create_task(self._open(accepted, connection, slot)))
+        task.add_done_callback(self._opening.discard)
+        self._timer = self._timer or self._loop.call_later(limits.CHECK_S / _SLOTS, self._check, 0)
+
+    async def _open(self, accepted: socket.socket, connection: Connection, slot: set[Connection]) -> None:
+        slot.add(connection)
+        try:
+            await self._loop.connect_accepted_socket(lambda: connection, accepted)
+        except OSError:
+            accepted.close()
+            self._lost(slot, connection)
+
+    def _lost(self, slot: set[Connection], connection: Connection) -> None:
+        if connection in slot:
+            slot.remove(connection)
+            self._count -= 1
+
+    def _check(self, slot: int) -> None:
+        self._timer = None
+        if self._count:
+            self._timer = self._loop.call_later(limits.CHECK_S / _SLOTS, self._check, (slot + 1) % _SLOTS)
+        self._has_warned &= self._count > self._connections_max // 2
+        for connection in list(self._slots[slot]):
+            connection.check()
+
+    # ---- shutdown ----
+
+    async def _connections(self) -> list[Connection]:
+        """Stops listening, and returns those that are open."""
+        while self._listeners:
+            self._listeners.pop().close()
+        await asyncio.gather(*self._opening)
+        return list(itertools.chain(*self._slots))
+
+    async def drain(self) -> None:
+        """Asks all clients to go to other nodes, and waits for the unary calls that they have sent."""
+        for connection in await self._connections():
+            connection.say_goodbye()
+        await self._until(lambda each: each.grpc is None or not each.grpc.is_busy, DRAIN_S)
+
+    async def close(self) -> None:
+        """Ends all calls and connections, after their last responses could leave."""
+        connections = await self._connections()
+        await self._until(lambda each: not (each.direct or (each.grpc and each.grpc.h2.streams)), GRACE_S)
+        tasks = [each.direct.task for each in connections if each.direct]
+        for connection in connections:
+            if connection.grpc is not None and self._main is not None:
+                stopped = error(Reason.STOPPED, "the node is shutting down")
+                connection.grpc.end_streams(self._main.methods.status_of(stopped))
+            connection.abort()
+        await self._until(lambda _: False, GRACE_S)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def _until(self, is_done: Callable[[Connection], bool], seconds: float) -> None:
+        end = self._loop.time() + seconds
+        while self._loop.time() < end and not all(map(is_done, itertools.chain(*self._slots))):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+
+
+def _say_no(accepted: socket.socket, is_tls: bool) -> None:
+    """Closes a connection with TLS where there is none, or the reverse. TLS clients can name the cause."""
+    with accepted, contextlib.suppress(OSError):
+        accepted.recv(64 * limits.KIB)  # closing with unread bytes would reset the connection
+        if is_tls:
+            accepted.send(b"this port does not use TLS\n")
+
+
+def _admin_socket(folder: Path) -> socket.socket | None:
+    """Whoever can connect to it can also read the data beside it."""
+    handle = os.open(folder, os.O_PATH | os.O_CLOEXEC)  # the path of a socket has at most 107 bytes
+    listening, mask = socket.socket(socket.AF_UNIX), os.umask(0o077)
+    try:
+        (folder / ADMIN_SOCKET).unlink(missing_ok=True)
+        listening.bind(f"/proc/self/fd/{handle}/{ADMIN_SOCKET}")
+        listening.listen()
+    except OSError:
+        log.warning("node.no_admin_socket: cannot create %s; is the disk full?", folder / ADMIN_SOCKET)
+        listening.close()
+        return None
+    finally:
+        os.umask(mask)
+        os.close(handle)
+    listening.setblocking(False)
+    return listening
