@@ -43,6 +43,9 @@ class _Line:
         self._liveness = PeerLiveness()
         self._liveness.can_ping = True
 
+    def __del__(self) -> None:
+        self.socket.close()  # a signal handler can raise at any point, so no `finally` is sure to do it
+
     def receive(self) -> bytes:
         """The next message. Raises OSError; after a TimeoutError it may be called again."""
         while (message := direct.take_message(self._buffer)) is None:
