@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from types import ModuleType
 
-__all__ = ["asyncio", "load_on_use", "shard_messages"]
+__all__ = ["asyncio", "load_on_use", "on_use"]
 
 
 def load_on_use(package: str, *names: str) -> None:
     """Makes modules of `package` its attributes without running them."""
     for name in names:
-        setattr(sys.modules[package], name, _module(f"{package}.{name}"))
+        setattr(sys.modules[package], name, on_use(f"{package}.{name}"))
 
 
-def _module(name: str) -> ModuleType:
+def on_use(name: str) -> ModuleType:
     """The module, which runs when one of its attributes is used: the recipe in the docs of importlib."""
     if name in sys.modules:
         return sys.modules[name]
@@ -43,8 +43,5 @@ def _module(name: str) -> ModuleType:
 
 if TYPE_CHECKING:
     import asyncio
-
-    from holdfast._shared.protocol import shard_messages
 else:
-    asyncio = _module("asyncio")
-    shard_messages = _module("holdfast._shared.protocol.shard_messages")
+    asyncio = on_use("asyncio")

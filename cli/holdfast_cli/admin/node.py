@@ -9,8 +9,8 @@ import click
 
 from holdfast_cli.admin import node_drain, node_reset, node_settings
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
-from holdfast_cli.lazy import shard_messages
 from holdfast_cli.output import age_text, namespace_text, print_json, print_table, range_text, size_text
+from holdfast_cli.placement import shard_messages
 from holdfast_cli.placement.calls import ask_placement
 from holdfast_cli.placement.messages import is_placed, node_state, scheduling_state
 from holdfast_cli.placement.overview import (

@@ -6,6 +6,15 @@ with them.
 
 from __future__ import annotations
 
-from holdfast_cli.lazy import load_on_use
+from typing import TYPE_CHECKING
+
+from holdfast_cli.lazy import load_on_use, on_use
+
+__all__ = ["shard_messages"]
+
+if TYPE_CHECKING:
+    from holdfast._shared.protocol import shard_messages
+else:
+    shard_messages = on_use("holdfast._shared.protocol.shard_messages")
 
 load_on_use(__name__, "access", "client", "comparison", "connection", "progress_display")
