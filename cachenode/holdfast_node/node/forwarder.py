@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import grpc
@@ -94,6 +95,20 @@ class Forwarder(Channels):
             return await call(request, timeout=timeout_s, metadata=headers)
         except grpc.aio.AioRpcError as failure:
             raise error_of(failure, is_write=is_write) from None
+
+    async def forward(
+        self, address: str, name: str, request: Any, timeout_s: float, *, caller: str, is_write: bool = False
+    ) -> Any:
+        """Forwards a call, and follows one refusal that names a leader. Raises HoldfastError."""
+        ask = partial(
+            self.ask, name=name, request=request, metadata=self.forwarding(caller), is_write=is_write
+        )
+        try:
+            return await ask(address, timeout_s=timeout_s)
+        except HoldfastError as refusal:
+            if refusal.reason is not Reason.NOT_LEADER or refusal.leader in ("", address):
+                raise
+            return await ask(refusal.leader, timeout_s=timeout_s)
 
     async def lives(self, address: str) -> bool:
         """Whether the node at this address answers a health check.

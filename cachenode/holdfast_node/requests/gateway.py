@@ -105,6 +105,8 @@ class Gateway:
                 operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
         request = Request(asked, call, done, self._expire)
         self._decode(request)
+        if asked.token and request.op.level != Level.SESSION:  # the executor would not look at it
+            messages.token_of(asked.token, context.cluster_id, context.incarnation)
         request.size_bytes = size = len(request.data) + len(asked.token)
         if refusal := admission.refusal(context, size, 1, int(1000 * (call.deadline - call.began))):
             raise refusal
@@ -198,6 +200,8 @@ class Gateway:
 
     def _choose(self, request: Request, shard: Shard | None) -> str:
         """The address for the next attempt."""
+        if request.call.is_forwarded:
+            return LOCAL
         if request.attempts is None and shard is not None:
             return LOCAL if request.op.level else self._leader_of(shard)
         untried = self._untried(request, shard)
@@ -344,7 +348,9 @@ class Gateway:
             has_untried=has_hint or bool(self._untried(request, shard)),
             is_merging=bool(failure.shards) or (shard is not None and shard.moved is not None),
         )
-        if isinstance(decision, retry.GiveUp):
+        # A node of release 0.1.0 has forwarded the call. It follows redirects itself, but waits for nothing.
+        is_reshape = failure.shards or (failure.reason is Reason.NOT_LEADER and not failure.leader)
+        if isinstance(decision, retry.GiveUp) or (request.call.is_forwarded and not (shard and is_reshape)):
             self._give_up(request)
         elif decision.after_ms:
             self._loop.call_later(decision.after_ms / 1000, self._retry, request)

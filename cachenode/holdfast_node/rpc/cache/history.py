@@ -52,9 +52,8 @@ class HistoryCalls:
         if shard.reason is Reason.WRONG_SHARD and not call.is_forwarded:
             for replica in (replica for entry in shard.shards for replica in entry.replicas):
                 if context.is_connected(replica.node):
-                    headers = self._forwarder.forwarding(call.caller.vouched())
-                    return await self._forwarder.ask(
-                        replica.address, "History", request, TIMEOUT_S, metadata=headers
+                    return await self._forwarder.forward(
+                        replica.address, "History", request, TIMEOUT_S, caller=call.caller.vouched()
                     )
         raise shard
 

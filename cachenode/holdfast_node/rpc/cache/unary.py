@@ -82,7 +82,6 @@ def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
         return b""
     if not token.entries:
         part.level = types.LEVEL_LINEARIZABLE
-        return b""
     data: bytes = token.SerializeToString()
     if len(data) > limits.TOKEN_BYTES_MAX:
         message = f"the token cannot be used: it has {len(data)} bytes, at most {limits.TOKEN_BYTES_MAX}"

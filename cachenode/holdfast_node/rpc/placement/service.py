@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Sequence
-from functools import partial
 from typing import Any, Protocol
 
 from holdfast._shared.protocol.shard_messages import map_message, shard_message
@@ -178,17 +177,10 @@ class PlacementService:
             leader = problem.leader or self._leader_in(problem.shards)
             if not leader or call.is_forwarded:
                 raise
-        headers = self._forwarder.forwarding(call.caller.vouched())
         timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
-        ask = partial(
-            self._forwarder.ask, name="TransferLeader", request=request, timeout_s=timeout_s, metadata=headers
+        return await self._forwarder.forward(
+            leader, "TransferLeader", request, timeout_s, caller=call.caller.vouched(), is_write=True
         )
-        try:
-            return await ask(leader, is_write=True)
-        except HoldfastError as refusal:  # the map's leader is often outdated
-            if refusal.reason is not Reason.NOT_LEADER or refusal.leader in ("", leader):
-                raise
-            return await ask(refusal.leader, is_write=True)
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
         """The address of a node that serves the shard, preferably of its leader. Empty if unknown."""

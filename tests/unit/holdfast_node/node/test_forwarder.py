@@ -9,13 +9,11 @@ from typing import Any
 
 import grpc
 import pytest
-from holdfast._shared.any_node import call_any
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.placement.service import _ONCE
 
 from tests.one_node import free_ports
 
@@ -65,12 +63,7 @@ def forwarding(peers: list[Peer], scenario: Callable[[Forwarder], Awaitable[Any]
 
 async def send(forwarder: Forwarder, address: str) -> Any:
     """Forwards a write as TransferLeader is forwarded."""
-
-    async def attempt(to: str, left_s: float) -> Any:
-        headers = forwarder.forwarding("ann:1")
-        return await forwarder.ask(to, "Put", pb.PutRequest(), left_s, metadata=headers, is_write=True)
-
-    return await call_any([address], attempt, _ONCE, 30, is_write=True)
+    return await forwarder.forward(address, "Put", pb.PutRequest(), 30, caller="ann:1", is_write=True)
 
 
 def test_a_forwarded_call_is_marked() -> None:

@@ -174,12 +174,14 @@ def test_any_node_answers_a_unary_call(tmp_path: Path) -> None:
             followers = [i for i in range(3) if i + 1 != leader]
             put = await stubs[followers[0]].Put(pb.PutRequest(key=KEY, value_text="v"))
             values = [(await stub.Get(pb.GetRequest(key=KEY))).item.value for stub in stubs]
-            of_old_node = await stubs[followers[1]].Put(
-                pb.PutRequest(key=KEY), metadata=((FORWARDED_KEY, "1"),)
+            code, problem = await refusal(
+                stubs[followers[1]].Put(pb.PutRequest(key=KEY), metadata=((FORWARDED_KEY, "1"),))
             )
 
-            assert put.header.node == of_old_node.header.node == leader
+            assert put.header.node == leader
             assert values == [b"v"] * 3
+            assert (code, problem.reason) == (grpc.StatusCode.UNAVAILABLE, Reason.NOT_LEADER)
+            assert problem.leader == nodes[leader - 1]["address"]
 
     asyncio.run(main())
 
