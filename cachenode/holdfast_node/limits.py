@@ -32,13 +32,16 @@ GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
 CHECK_S: Final = 3.5
 # For the TLS handshake and the first message of the protocol.
 PREFACE_S: Final = 10.0
-# Checks for which an incomplete request may get no byte, and a finished response may stay untaken.
+# Checks for which an incomplete request may get no byte, and a finished response may lose none.
 REQUEST_CHECKS_MAX: Final = 3
 RESPONSE_CHECKS_MAX: Final = 17
 # Calls at a time on one connection. A client keeps further ones waiting.
 STREAMS_MAX: Final = 10_000
-# Calls at a time on all connections. Beyond it: REFUSED_STREAM.
+# Calls at a time on all connections. Beyond it: REFUSED_STREAM. The reserve comes on top, for connections
+# with few calls, so that ten full connections do not lock everybody out.
 NODE_CALLS_MAX: Final = 100_000
+NODE_CALLS_RESERVE: Final = 10_000
+FEW_CALLS: Final = 100
 # The values of a call's headers. Beyond it: RESOURCE_EXHAUSTED. Beyond the second, GOAWAY.
 HEADER_BYTES_MAX: Final = 16 * KIB
 HEADER_BLOCK_BYTES_MAX: Final = 128 * KIB
@@ -47,8 +50,11 @@ PINGS_MAX: Final = 10_000
 # Cancelled calls of one connection, after a burst of twice STREAMS_MAX. Beyond it: GOAWAY.
 RESETS_A_SECOND_MAX: Final = 10_000
 DEVICE_MESSAGE_BYTES_MAX: Final = 256 * KIB
-# Requests that are incomplete, unread or being served. Each is copied a few times. Beyond it: BUSY.
+# Requests that are incomplete, unread or being served. Each is copied a few times. Beyond it: BUSY. The
+# reserve comes on top, for small requests, so that a few large ones do not lock everybody out.
 NODE_RECEIVED_BYTES_MAX: Final = 96 * MIB
+NODE_RECEIVED_BYTES_RESERVE: Final = 16 * MIB
+SMALL_REQUEST_BYTES: Final = 256 * KIB
 # Responses that wait for their clients. Beyond it the connection with the most is closed.
 NODE_UNTAKEN_BYTES_MAX: Final = 192 * MIB
 

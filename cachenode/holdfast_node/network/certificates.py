@@ -72,6 +72,7 @@ class NodeCertificates:
         until = _end_of_chain(own, for_http.get_ca_certs())
         for_clients = files.context(server=True)
         for_clients.set_alpn_protocols(["h2"])
+        for_clients.options |= ssl.OP_NO_RENEGOTIATION  # RFC 9113 section 9.2.1
         if self.settings.require_client_cert:
             # A resumed session would skip the check of the certificate.
             for_clients.verify_mode, for_clients.num_tickets = ssl.CERT_REQUIRED, 0

@@ -1,15 +1,20 @@
 """One accepted connection of a client: TLS, which protocol it speaks, and when it ends.
 
 Its first bytes decide between gRPC and the direct path. Input is handled only while its pacer has time;
-otherwise the connection stops reading until it is its turn.
+otherwise the connection stops reading until it is its turn. It also stops while a client of gRPC takes no
+output, because nearly every frame of HTTP/2 can cause an answer.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import fcntl
+import logging
 import math
 import random
 import ssl
+import sys
 import time
 from collections.abc import Callable
 from time import perf_counter
@@ -25,7 +30,14 @@ from holdfast_node.network.pacer import Pacer
 from holdfast_node.network.port import Port
 from holdfast_node.requests.caller import Credentials
 
+log = logging.getLogger(__name__)
+
 AGE_GRACE_S: Final = 60.0
+DISCARDED_BYTES_MAX: Final = limits.MIB
+"""Of input after `close`. A client that sends more is not waiting for the last responses."""
+ENCRYPTED_BYTES: Final = 64 * limits.KIB
+"""Output is encrypted in parts, because the buffer of TLS keeps the largest size that it has had."""
+_SIOCOUTQNSD: Final = 0x894B  # asks Linux for the bytes of a socket that it has not sent yet
 # All connections read into one buffer. A read of gRPC has at most some hundred calls, so it ends in a few ms.
 _BUFFER: Final = memoryview(bytearray(256 * limits.KIB))
 _FOR_GRPC: Final = _BUFFER[: 32 * limits.KIB]
@@ -60,6 +72,7 @@ class Connection(asyncio.BufferedProtocol):
         self._first = b""  # before the protocol is known
         self._waiting = b""  # for the pacer
         self._silent_checks = self._unopened_checks = 0
+        self._backlog_bytes = self._discarded_bytes = 0
         self._is_closed = False
         self._valid_until = math.inf
         self._age_s = age_s
@@ -83,6 +96,10 @@ class Connection(asyncio.BufferedProtocol):
         pacer = self._pacer
         if self.direct is not None:  # its handler is a task, which takes a few frames in each pass
             self._receive(_BUFFER[:size])
+        elif self._is_closed:
+            self._discarded_bytes += size
+            if self._discarded_bytes > DISCARDED_BYTES_MAX:
+                self.abort()
         elif pacer.has_time and not self._waiting:
             began = perf_counter()
             self._receive(_BUFFER[:size])
@@ -96,8 +113,13 @@ class Connection(asyncio.BufferedProtocol):
     def _resume(self) -> None:
         data, self._waiting = self._waiting, b""
         if not self._is_closed:
-            self._transport.resume_reading()
-            self._receive(data)
+            if not (self.is_full and self.grpc):
+                self._transport.resume_reading()
+            try:
+                self._receive(data)
+            except Exception:  # as the loop does for `buffer_updated`
+                log.exception("rpc.connection_failed peer=%s", self.credentials.peer)
+                self.abort()
 
     def _receive(self, data: Any) -> None:
         if self._tls is not None:
@@ -146,11 +168,12 @@ class Connection(asyncio.BufferedProtocol):
 
     def write(self, data: bytes, /) -> None:
         """Encrypts and sends."""
-        if data and not self._transport.is_closing():
+        if data and not (self._is_closed or self._transport.is_closing()):
             if self._tls is None:
                 self._transport.write(data)
             else:
-                self._tls.write(data)
+                for start in range(0, len(data), ENCRYPTED_BYTES):
+                    self._tls.write(data[start : start + ENCRYPTED_BYTES])
 
     def _send(self, data: bytes) -> None:
         if not self._transport.is_closing():
@@ -163,6 +186,8 @@ class Connection(asyncio.BufferedProtocol):
         self.is_full = True
         if self.direct is not None:
             self.direct.pause_writing()
+        elif self.grpc is not None:
+            self._transport.pause_reading()
 
     def resume_writing(self) -> None:
         self.is_full, self._silent_checks = False, 0
@@ -170,6 +195,8 @@ class Connection(asyncio.BufferedProtocol):
             self.direct.resume_writing()
         elif self.grpc is not None:
             self.grpc.flush_soon()
+            if not self._waiting:
+                self._transport.resume_reading()
 
     # ---- the end ----
 
@@ -178,21 +205,29 @@ class Connection(asyncio.BufferedProtocol):
 
         It counts checks, not seconds, so a pause of this process blames no client.
         """
-        if self._waiting or not self.credentials.peer:  # or it has no transport yet
+        if not self.credentials.peer or self._transport.is_closing():  # it has no transport, or soon none
             return
-        self._silent_checks += 1
         if time.time() > self._valid_until:
             self.abort()
-        elif self.direct is not None and not self._is_closed:
+        elif self.direct is not None:
             self.direct.check()  # the kernel's keepalives find a lost host
-        elif self.grpc is not None and self.grpc.h2.is_open and not self._is_closed:
+        elif self.grpc is not None and self.grpc.h2.is_open:
+            self._silent_checks = 0 if self._takes_output() or self._waiting else self._silent_checks + 1
             self.grpc.check(self._silent_checks)
             if self._silent_checks >= self._port.close_after_checks:
                 self.abort()
-        else:
+        elif not (self._takes_output() or self._waiting):  # before the preface, or after `close`
             self._unopened_checks += 1
             if self._unopened_checks * limits.CHECK_S > limits.PREFACE_S + limits.CHECK_S:
                 self.abort()
+
+    def _takes_output(self) -> bool:
+        """Whether the backlog has shrunk since the last check. A slow client gets a ping only after it."""
+        before, self._backlog_bytes = self._backlog_bytes, self.unwritten_bytes()
+        with contextlib.suppress(OSError):  # a Unix socket
+            unsent = fcntl.ioctl(self._transport.get_extra_info("socket").fileno(), _SIOCOUTQNSD, bytes(4))
+            self._backlog_bytes += int.from_bytes(unsent, sys.byteorder)
+        return self._backlog_bytes < before
 
     def _age(self) -> None:
         self.say_goodbye()
@@ -200,15 +235,25 @@ class Connection(asyncio.BufferedProtocol):
 
     def say_goodbye(self) -> None:
         """Asks the client to use another connection."""
-        if (speaker := self.grpc or self.direct) is None:
-            self.abort()
-        else:
+        if (speaker := self.grpc or self.direct) is not None:
             speaker.say_goodbye()
+        elif not self._is_closed:
+            self.abort()
 
     def close(self) -> None:
-        """Ends the connection after its output has left."""
-        self._is_closed = True
-        self._transport.close()
+        """Ends the output, and waits for the client to close.
+
+        Input at a closed socket would cause a reset, which destroys the output that is still on its way.
+        """
+        if self._is_closed or self._transport.is_closing():
+            return
+        self._release()
+        self._unopened_checks = 0
+        self._transport.resume_reading()
+        try:
+            self._transport.write_eof()
+        except OSError:
+            self.abort()
 
     def abort(self) -> None:
         """Ends the connection now."""
@@ -216,13 +261,16 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.abort()
 
     def connection_lost(self, _: Exception | None) -> None:
-        self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
+        self._release()
+        self._lost(self)
+
+    def _release(self) -> None:
+        self._is_closed, self.is_full = True, False
         speaker, self.grpc, self.direct, self._tls = self.grpc or self.direct, None, None, None  # cycles
         if speaker is not None:
             speaker.on_lost()
-        self._lost(self)
 
 
 def _peer(address: Any) -> str:

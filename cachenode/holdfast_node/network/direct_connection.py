@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any
+from typing import Any, Final
 
 from holdfast._shared.network.direct import (
     EOF,
     MESSAGE_BYTES_MAX,
     OPENING,
-    READ_AHEAD_BYTES,
     DirectConnection,
     framed,
 )
@@ -26,6 +25,9 @@ from holdfast_node.network.port import Port
 from holdfast_node.node.forwarder import NODE_KEY
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
+
+UNCOUNTED_BYTES: Final = 16 * limits.KIB
+"""Unread input up to this size is not counted. The limit on connections bounds its sum."""
 
 
 class AcceptedDirect(DirectConnection):
@@ -65,13 +67,15 @@ class AcceptedDirect(DirectConnection):
         """Takes decrypted bytes."""
         self._stalled_checks = 0
         self.data_received(data)  # type: ignore[arg-type]  # it only appends them
-        if len(self._buffer) > READ_AHEAD_BYTES and not self._port.received.hold(self, len(self._buffer)):
+        if len(self._buffer) > UNCOUNTED_BYTES and not self._port.received.hold(self, len(self._buffer)):
             self.evict()
 
     async def read(self, bytes_max: int = MESSAGE_BYTES_MAX) -> Any:
         message = await DirectConnection.read(self, bytes_max)
         if self.held_bytes:
-            self._port.received.hold(self, 0)
+            left = len(self._buffer)
+            self._port.received.hold(self, left if left > UNCOUNTED_BYTES else 0)
+            self._port.received.renew(self)
         return message
 
     def _send(self, data: bytes) -> None:
@@ -99,3 +103,4 @@ class AcceptedDirect(DirectConnection):
         self._port.received.hold(self, 0)
         self.connection_lost(None)
         self.task.cancel()
+        del self.task  # a cycle, through the traceback of its cancellation

@@ -3,7 +3,8 @@
 Invariants:
 - A unary request starts when the client has sent all of it.
 - A stream of requests is read only as far as its handler reads it, plus one window.
-- Received bytes count against the node's budget (memory.py) until they are read, or until the call ends.
+- Received bytes count against the node's budget (memory.py) until they are read, or until their handler
+  has finished with them.
 
 Source: doc/PROTOCOL-HTTP2.md of grpc/grpc.
 """
@@ -14,6 +15,7 @@ import asyncio
 import base64
 import struct
 import zlib
+from functools import partial
 from typing import Any, Final, Protocol
 from urllib.parse import quote
 
@@ -31,10 +33,13 @@ WRITE_AHEAD_BYTES: Final = 16 * limits.KIB
 """A handler may go on while its stream has less than this to send."""
 UNCOUNTED_BYTES: Final = limits.KIB
 """A request up to this size is not counted. The limit on calls bounds their sum."""
+CANCELLED_S: Final = limits.TIMEOUT_MS_DEFAULT / 1000
+"""A quick method keeps the request of a cancelled call. It is counted until its answer, at most this long."""
 
 _PREFIX: Final = struct.Struct(">BI")  # whether the message is compressed, and its length
 _HEAD: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK: Final = ((b"grpc-status", b"0"),)
+_NOT_GRPC: Final = b"This port serves gRPC. Health and metrics are on the node's HTTP port.\n"
 _ACCEPTED: Final = (("grpc-accept-encoding", "identity,deflate,gzip"),)
 _WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
 _UNIT_S: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
@@ -47,6 +52,7 @@ class Owner(Protocol):
     h2: Http2
     port: Port
     blocked: set[GrpcCall]
+    is_uploading: bool
 
     def flush_soon(self) -> None: ...
 
@@ -69,6 +75,7 @@ class GrpcCall(Call):
         "_is_finished",
         "_number",
         "_owner",
+        "_queued",
         "_readable",
         "_timer",
         "_unconsumed",
@@ -90,7 +97,7 @@ class GrpcCall(Call):
         self.encoding: bytes | None = None
         self.is_complete = False  # the client has sent everything
         self.held_bytes = 0  # as counted by the budget
-        self.stalled_checks = 0
+        self.stalled_checks = self._queued = 0
         self._buffer: bytearray | None = None
         self._is_finished = self._has_head = False
         self._timer: asyncio.TimerHandle | None = None
@@ -116,7 +123,7 @@ class GrpcCall(Call):
     def on_data(self, data: bytes, is_last: bool, /) -> None:
         """Takes a part of the request."""
         size, h2 = len(data), self._owner.h2
-        self.is_complete, self.stalled_checks = is_last, 0
+        self.is_complete = is_last
         if self._is_finished:
             h2.consume(self._number, size)
         elif self.method.takes_stream:
@@ -137,6 +144,9 @@ class GrpcCall(Call):
         if self._buffer is None:
             self._buffer = bytearray()
         self._buffer += data
+        if data:
+            self.stalled_checks = 0
+            self._owner.is_uploading |= len(data) > UNCOUNTED_BYTES
         return self._hold(len(self._buffer))
 
     def _hold(self, size_bytes: int) -> bool:
@@ -176,7 +186,8 @@ class GrpcCall(Call):
             return
         self._buffer = None
         if self._hold(len(data)):
-            self._owner.port.received.protect(self)
+            if not self.method.gives_stream:  # it could keep its share for ever
+                self._owner.port.received.protect(self)
             self.start(data)
 
     def _message_end(self) -> int:
@@ -192,7 +203,8 @@ class GrpcCall(Call):
 
     def _take(self, end: int) -> bytes:
         """Removes the first message from the buffer. Raises StatusError."""
-        assert self._buffer is not None
+        if self._buffer is None:
+            raise self._cut_off()  # the call has ended
         is_compressed, data = self._buffer[0], bytes(memoryview(self._buffer)[5:end])
         del self._buffer[:end]
         return self._decompressed(data) if is_compressed else data
@@ -246,7 +258,10 @@ class GrpcCall(Call):
             self._readable = asyncio.get_running_loop().create_future()
             await self._readable
         self._readable = None
-        data = self._take(end)
+        if self._buffer and self._buffer[0]:  # a few compressed bytes can take a whole pass of the loop
+            data = await self._owner.port.pacer.run(partial(self._take, end))
+        else:
+            data = self._take(end)
         self._hold(len(self._buffer or b""))
         self._owner.port.received.renew(self)
         return data
@@ -259,6 +274,9 @@ class GrpcCall(Call):
 
     # ---- responses ----
 
+    async def send(self, response: Any) -> None:
+        await self.write(response.SerializeToString())  # `stream` is gone when the call has ended
+
     async def write(self, data: bytes, /) -> None:
         """Sends one response of a stream. Returns when most of it has left."""
         if self._is_finished:
@@ -269,7 +287,7 @@ class GrpcCall(Call):
             owner.h2.send_headers(self._number, _HEAD)
         owner.h2.send_data(self._number, _PREFIX.pack(0, len(data)) + data)
         owner.flush_soon()
-        if owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES:
+        if owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or owner.h2.is_over:
             owner.blocked.add(self)
             self._writable = asyncio.get_running_loop().create_future()
             await self._writable
@@ -283,6 +301,8 @@ class GrpcCall(Call):
 
     def finish(self, outcome: bytes | StatusError | None) -> None:
         """Sends the response of a unary call, or the status. None: a stream has ended well. Idempotent."""
+        if self.held_bytes:
+            self._drop_input()
         if self._is_finished:
             return
         self._is_finished = True
@@ -299,6 +319,17 @@ class GrpcCall(Call):
         owner.h2.unsolicited = 0
         owner.flush_soon()
 
+    def refuse_http(self, verb: bytes) -> None:
+        """Answers a request that is not gRPC."""
+        self._is_finished = True
+        status = b"415" if verb == b"POST" else b"405"
+        head = ((b":status", status), (b"allow", b"POST"), (b"content-type", b"text/plain"))
+        if verb == b"HEAD":
+            self._owner.h2.send_headers(self._number, head, is_last=True)
+        else:
+            self._owner.h2.respond(self._number, head, _NOT_GRPC, ((b"grpc-status", b"%d" % Code.INTERNAL),))
+        self._owner.flush_soon()
+
     def fail(self, status: StatusError) -> None:
         """Ends the call from this side, and cancels its handler."""
         self.finish(status)
@@ -313,16 +344,20 @@ class GrpcCall(Call):
 
     # ---- the end ----
 
-    def check(self) -> None:
-        """Ends a call whose client has stopped in the middle of a request, or takes no response."""
+    def check(self, *, is_full: bool, is_held_up: bool) -> None:
+        """Ends a call whose client has stopped in the middle of a request, or takes no response.
+
+        is_full: the socket takes no output. is_held_up: the client may be unable to send the request.
+        """
         if self._is_finished:
-            self.stalled_checks += 1
-            is_sent = not self._owner.h2.queued_bytes(self._number)
+            before, self._queued = self._queued, self._owner.h2.queued_bytes(self._number)
+            self.stalled_checks = self.stalled_checks + 1 if self._queued == before else 0
+            is_sent = not (self._queued or is_full or self.is_complete)  # only the request is still open
             if self.stalled_checks > (1 if is_sent else limits.RESPONSE_CHECKS_MAX):
                 self._owner.h2.reset(self._number, NO_ERROR if is_sent else CANCEL)
                 self._owner.flush_soon()
         elif not self.is_complete and (not self.method.takes_stream or (self._buffer and self._readable)):
-            self.stalled_checks += 1
+            self.stalled_checks += not is_held_up
             if self.stalled_checks > limits.REQUEST_CHECKS_MAX:
                 seconds = limits.REQUEST_CHECKS_MAX * limits.CHECK_S
                 late = error(Reason.DEADLINE, f"the rest of the request has not come for {seconds:g} s")
@@ -338,6 +373,8 @@ class GrpcCall(Call):
             self._owner.blocked.discard(self)
             self._drop_input()
             del self.stream  # a cycle
+        elif self.held_bytes and self.method.is_quick and self._buffer is None:  # it is being served
+            self._timer = asyncio.get_running_loop().call_later(CANCELLED_S, self._drop_input)
         elif self.held_bytes:
             self._drop_input()
         self.end()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final, Protocol
 
 from holdfast.errors import Reason, error
@@ -11,6 +12,7 @@ from holdfast_node import limits
 from holdfast_node.access.gate import NODE
 from holdfast_node.network.grpc_call import GrpcCall, timeout_of
 from holdfast_node.network.http2 import ENHANCE_YOUR_CALM, REFUSED_STREAM, BrokenError, Headers, Http2
+from holdfast_node.network.pacer import in_steps
 from holdfast_node.network.port import Port
 from holdfast_node.node.forwarder import FOR_KEY, FORWARDED_KEY, NODE_KEY
 from holdfast_node.requests.call import Code, StatusError
@@ -20,8 +22,9 @@ log = logging.getLogger(__name__)
 
 AUTHORIZATION_BYTES_MAX: Final = 512
 """No API token is longer, so the rest is not kept."""
+ENCODING_BYTES_MAX: Final = 32
+"""The same for the name of a compression."""
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
-_NOT_GRPC: Final = b"This port serves gRPC. Health and metrics are on the node's HTTP port.\n"
 
 
 class Socket(Protocol):
@@ -42,6 +45,7 @@ class GrpcConnection:
     Attributes:
         blocked: calls that wait until their response has left.
         held_bytes: of responses that wait for the client.
+        is_uploading: a large request has grown since the last check, so others may be waiting behind it.
     """
 
     __slots__ = (
@@ -53,6 +57,7 @@ class GrpcConnection:
         "blocked",
         "h2",
         "held_bytes",
+        "is_uploading",
         "port",
     )
 
@@ -62,7 +67,7 @@ class GrpcConnection:
         self.blocked: set[GrpcCall] = set()
         self.held_bytes = 0
         self._socket = socket
-        self._is_flush_due = self._is_leaving = False
+        self._is_flush_due = self._is_leaving = self.is_uploading = False
         # The latest caller. Only who it is is kept: its rights are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
@@ -77,48 +82,55 @@ class GrpcConnection:
     def receive(self, data: bytes | memoryview) -> None:
         """Starts the calls that these bytes complete."""
         h2 = self.h2
+        if h2.is_over:
+            return
         try:
             if h2.receive(data) or h2.is_over:
                 self.flush_soon()
+            if h2.unsolicited > limits.PINGS_MAX:
+                raise h2.broken("too_many_pings", ENHANCE_YOUR_CALM)  # gRPC clients know this text
         except BrokenError as problem:
             self._break(problem)
-        if h2.unsolicited > limits.PINGS_MAX:
-            self._break(h2.broken("too_many_pings", ENHANCE_YOUR_CALM))  # gRPC clients know this text
 
     def _break(self, problem: BrokenError) -> None:
         log.debug("rpc.connection_broken peer=%s: %s", self._socket.credentials.peer, problem)
         self._socket.write(problem.farewell)
-        self._socket.close()
+        self.h2.release()
+        self.flush_soon()
 
     def _accept(self, number: int, headers: Headers, is_last: bool) -> None:
         fields, port = dict(headers), self.port
-        if port.calls.open >= limits.NODE_CALLS_MAX:
+        if port.calls.open >= limits.NODE_CALLS_MAX and not self._has_reserve():
             self.h2.reset(number, REFUSED_STREAM)  # so the client knows that it never started
             self.flush_soon()
-            return
-        if not (
-            fields.get(b"content-type", b"").startswith(b"application/grpc") and fields[b":method"] == b"POST"
-        ):
-            self._refuse_http(number, fields)
             return
         authorization, timeout = fields.get(b"authorization"), fields.get(b"grpc-timeout")
         if authorization != self._authorization or _NODE in fields:
             caller = self._caller_of(fields)
         else:
             caller = self._caller
-        method = port.methods.find(fields[b":path"])
+        method = port.methods.find(fields.get(b":path", b""))  # CONNECT has none
         call = GrpcCall(self, number, method, caller, port.now(), timeout_of(timeout) if timeout else None)
         call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
-        call.encoding = fields.get(b"grpc-encoding")
+        if b"grpc-encoding" in fields:
+            call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX]
         self.h2.streams[number] = call
         port.calls.open += 1
-        if (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
+        if not (
+            fields.get(b"content-type", b"").startswith(b"application/grpc") and fields[b":method"] == b"POST"
+        ):
+            call.refuse_http(fields[b":method"])
+        elif (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
             message = f"the metadata of a call may have {limits.HEADER_BYTES_MAX} bytes, these have {size}"
             call.fail(port.methods.status_of(error(Reason.INVALID, message), Code.RESOURCE_EXHAUSTED))
         elif method.takes_stream:
             call.start()
         if is_last:
             call.on_data(b"", True)
+
+    def _has_reserve(self) -> bool:
+        is_left = self.port.calls.open < limits.NODE_CALLS_MAX + limits.NODE_CALLS_RESERVE
+        return is_left and len(self.h2.streams) < limits.FEW_CALLS
 
     def _caller_of(self, fields: dict[bytes, bytes]) -> Caller:
         def text(name: bytes) -> str | None:
@@ -134,15 +146,6 @@ class GrpcConnection:
         self._authorization, self._caller = fields.get(b"authorization"), self.port.caller_of(credentials)
         return self._caller
 
-    def _refuse_http(self, number: int, fields: dict[bytes, bytes]) -> None:
-        status = b"415" if fields[b":method"] == b"POST" else b"405"
-        head = ((b":status", status), (b"content-type", b"text/plain"))
-        if fields[b":method"] == b"HEAD" or self.held_bytes:
-            self.h2.send_headers(number, head, is_last=True)
-        else:
-            self.h2.respond(number, head, _NOT_GRPC, ((b"grpc-status", b"%d" % Code.INTERNAL),))
-        self.flush_soon()
-
     # ---- output ----
 
     def flush_soon(self) -> None:
@@ -156,16 +159,22 @@ class GrpcConnection:
         self._is_flush_due = False
         h2, socket = self.h2, self._socket
         if not (socket.is_full or h2.is_over):
-            try:
-                socket.write(h2.output())
-            except BrokenError as problem:
-                self._break(problem)
-            for call in list(self.blocked):
-                call.wake_writer()
-        if h2.is_over:
+            self._send()
+        if h2.is_over and not socket.is_full:  # until then its output is counted
             socket.close()
         elif (size := h2.queued_bytes() + (socket.is_full and socket.unwritten_bytes())) or self.held_bytes:
             self.port.untaken.hold(self, size)
+
+    def _send(self) -> None:
+        try:
+            self._socket.write(self.h2.output())
+            for call in list(self.blocked):
+                call.wake_writer()
+        except BrokenError as problem:
+            self._break(problem)
+        except Exception:  # the other connections of this pass must still be flushed
+            log.exception("rpc.connection_failed peer=%s", self._socket.credentials.peer)
+            self._socket.abort()
 
     def evict(self) -> None:
         """Closes the connection, because its client does not take its responses."""
@@ -182,15 +191,18 @@ class GrpcConnection:
         if silent_checks == self.port.ping_after_checks:
             self.h2.ping()
             self.flush_soon()
-        for call in list(self.h2.streams.values()):
-            call.check()
+        is_full = self._socket.is_full  # then it is not read
+        check = partial(GrpcCall.check, is_full=is_full, is_held_up=is_full or self.is_uploading)
+        self.is_uploading = False
+        in_steps(list(self.h2.streams.values()), check)
 
     def say_goodbye(self) -> None:
         """Asks the client to use another connection. Calls that are on their way are still served."""
-        if not self._is_leaving:
+        if not (self._is_leaving or self.h2.is_over):
             self._is_leaving = True
             self.h2.announce_goodbye()
-            self.h2.on_pong = self._accept_no_more
+            self._send()
+            self.h2.call_when_read(self._accept_no_more)
             self.flush_soon()
 
     def _accept_no_more(self) -> None:
@@ -207,9 +219,7 @@ class GrpcConnection:
 
     def on_lost(self) -> None:
         """The socket is closed."""
-        h2 = self.h2
-        h2.is_over = True
+        self.h2.release()
         self.port.untaken.hold(self, 0)
-        while h2.streams:
-            h2.streams.popitem()[1].on_close()
-        h2.release()
+        calls, self.h2.streams = list(self.h2.streams.values()), {}
+        in_steps(calls, GrpcCall.on_close)

@@ -54,7 +54,7 @@ class Http2:
         is_open: the client has sent its preface and settings.
         is_over: nothing more will be sent or received.
         unsolicited: pings and settings received; the owner resets it.
-        on_pong: called when the client has answered a ping.
+        on_pong: what `call_when_read` waits to call.
     """
 
     __slots__ = ("_accept", "_h2", "_last", "is_open", "is_over", "on_pong", "streams", "unsolicited")
@@ -168,8 +168,12 @@ class Http2:
         self._try(self._h2.ping, b"alive?..")
 
     def announce_goodbye(self) -> None:
-        """Tells the client to open no more streams. It has read this when `on_pong` is called."""
+        """Tells the client to open no more streams."""
         self._try(self._h2.send_shutdown_notice)
+
+    def call_when_read(self, act: Callable[[], None]) -> None:
+        """Calls `act` when the client has read what `output` has returned. A ping overtakes all the rest."""
+        self.on_pong = act
         self._try(self._h2.ping, b"goodbye.")
 
     def say_goodbye(self) -> None:
@@ -177,8 +181,10 @@ class Http2:
         self._try(self._h2.send_goaway)
 
     def release(self) -> None:
-        """Drops the references to the owner, so that its memory is freed without the garbage collector."""
+        """Drops unsent data, and the references to the owner, which would need the garbage collector."""
+        self.is_over = True
         self._accept, self.on_pong = lambda *_: None, None
+        self._try(self._h2.terminate_connection)
 
     @staticmethod
     def _try(act: Callable[..., None], *arguments: object, **named: object) -> None:

@@ -37,7 +37,8 @@ class Received:
             self._since[holder] = self._now()
         self.bytes += size_bytes - holder.held_bytes
         holder.held_bytes = size_bytes
-        while grows and self.bytes > limits.NODE_RECEIVED_BYTES_MAX:
+        reserve = limits.NODE_RECEIVED_BYTES_RESERVE if size_bytes <= limits.SMALL_REQUEST_BYTES else 0
+        while grows and self.bytes > limits.NODE_RECEIVED_BYTES_MAX + reserve:
             oldest, since = next(iter(self._since.items()), (holder, 0.0))
             if oldest is holder or self._now() - since < STALE_S:
                 return False

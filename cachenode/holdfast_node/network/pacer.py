@@ -9,7 +9,20 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter
+from typing import Final, TypeVar
+
+STEP_ITEMS: Final = 128
+_T = TypeVar("_T")
+
+
+def in_steps(items: list[_T], act: Callable[[_T], None]) -> None:
+    """Empties the list, and acts on each item: on some now, on the others in later passes of the loop."""
+    for _ in range(min(len(items), STEP_ITEMS)):
+        act(items.pop())
+    if items:
+        asyncio.get_running_loop().call_soon(in_steps, items, act)
 
 
 class Pacer:
@@ -37,6 +50,15 @@ class Pacer:
         self._waiting.append(work)
         self._schedule()
 
+    async def run(self, work: Callable[[], _T]) -> _T:
+        """Does `work` in a later pass, for a task. Raises what it raises."""
+        done: asyncio.Future[_T] = self._loop.create_future()
+        self.defer(partial(_complete, done, work))
+        try:
+            return await done
+        finally:
+            del done  # its exception refers to this frame
+
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -51,3 +73,11 @@ class Pacer:
             self._spent_s, self.has_time = perf_counter() - began, not self._waiting
             if self._waiting:
                 self._schedule()
+
+
+def _complete(done: asyncio.Future[_T], work: Callable[[], _T]) -> None:
+    if not done.cancelled():
+        try:
+            done.set_result(work())
+        except Exception as problem:  # noqa: BLE001 - the task gets it
+            done.set_exception(problem.with_traceback(None))

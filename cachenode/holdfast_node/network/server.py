@@ -39,6 +39,8 @@ log = logging.getLogger(__name__)
 ADMIN_SOCKET: Final = "admin.sock"
 RESERVED_FILES: Final = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
+SILENT_MAX: Final = 1024
+"""Connections of one port that have sent nothing yet. They take file descriptors too."""
 DEVICE_SHARE: Final = 0.9
 """Of the connections, so that a fleet leaves some for other callers."""
 REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
@@ -71,7 +73,11 @@ class Server:
         self._tls = tls
         self._loop = asyncio.get_running_loop()
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self._connections_max = min(config.connections_max, max(files - RESERVED_FILES, files // 2))
+        self._silent_max = min(config.connections_max, SILENT_MAX, files // 16)
+        reserved = RESERVED_FILES + self._silent_max * (
+            1 + bool(config.direct_port) + bool(config.device_port)
+        )
+        self._connections_max = min(config.connections_max, max(files - reserved, files // 2))
         self._listeners: list[Listener] = []
         self._slots: list[set[Connection]] = [set() for _ in range(_SLOTS)]
         self._next_slot = itertools.cycle(self._slots)
@@ -121,7 +127,7 @@ class Server:
         for each in () if for_devices else sockets:  # connections inherit the option
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
         accept = partial(self._accept, port, for_devices)
-        self._listeners.append(Listener(sockets, accept, silent_max=min(self._connections_max, 1024)))
+        self._listeners.append(Listener(sockets, accept, silent_max=self._silent_max))
 
     def _accept(self, port: Port, for_devices: bool, accepted: socket.socket, is_tls: bool) -> None:
         tls = self._tls

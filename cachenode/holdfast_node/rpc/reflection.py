@@ -16,6 +16,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 from holdfast._shared.network.direct import EOF
+from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, devices_pb2, placement_pb2
 
 from holdfast_node.requests.call import Call
@@ -25,6 +26,8 @@ from holdfast_node.rpc import convert
 METHOD = "ServerReflectionInfo"
 OLD_SERVICE = "grpc.reflection.v1alpha.ServerReflection"
 SERVICE = "grpc.reflection.v1.ServerReflection"
+REQUEST_BYTES_MAX = 1024
+"""A request names one file or symbol. The library keeps it until the next one."""
 
 
 def methods() -> list[Method]:
@@ -49,6 +52,9 @@ def methods() -> list[Method]:
 
 async def _requests(call: Call) -> AsyncIterator[Any]:
     while (data := await call.stream.read()) is not EOF:
+        if len(data) > REQUEST_BYTES_MAX:
+            message = f"a request for reflection may have {REQUEST_BYTES_MAX} bytes, this one has {len(data)}"
+            raise error(Reason.INVALID, message)
         yield convert.parsed(reflection_pb2.ServerReflectionRequest, data)
 
 

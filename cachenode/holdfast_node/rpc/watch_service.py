@@ -104,6 +104,7 @@ class WatchStream:
                 if data is EOF:
                     break
                 self.take(data)
+                del data  # or an idle stream would keep its last request
                 while len(self._queue) > ANSWERS_WAITING_MAX:
                     await self._one_sent(writer)
             while self._watches or self._queue or self._is_sending:
@@ -144,6 +145,7 @@ class WatchStream:
                     raise messages.invalid("act", "is required: start or cancel")
         except HoldfastError as problem:
             self._context.traffic.failed(problem.reason)
+            problem.__traceback__ = problem.__context__ = None  # they refer to the request
             self._queue.append((None, number, WatchSlice([], 0, None, cancelled=problem)))
             self._wake.set()
 

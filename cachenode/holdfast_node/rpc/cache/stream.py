@@ -99,6 +99,7 @@ class CacheStream:
         try:
             while (data := await self._stream.read()) is not EOF:
                 self.take(data)
+                del data  # or an idle stream would keep its last frame
                 while len(self._open) >= self._window:
                     await self._one_finished(writer)
             while self._open or self._notices or self._is_sending:
@@ -225,6 +226,7 @@ class CacheStream:
         self, frame: Frame, size_bytes: int, operations: Sequence[bytes], problem: HoldfastError
     ) -> None:
         """Refuses a frame without decoding it. Operations beyond the limit share a result with sequence 0."""
+        problem.__traceback__ = problem.__context__ = None  # they refer to the frame's bytes
         sequences = messages.sequences_of(operations[: limits.FRAME_OPERATIONS_MAX])
         if len(operations) != len(sequences) or not sequences:
             sequences.append(0)

@@ -1,0 +1,122 @@
+"""Connections that a node ends by its own timers: vanished clients, expired certificates, age."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+import time
+from types import SimpleNamespace
+
+import pytest
+from holdfast_node import limits
+from holdfast_node.network import connection
+
+from bench import raw_http2 as h2
+from tests.certificates import Certificates
+from tests.observed_node import observed_node, reached
+from tests.one_node import config_of
+
+WATCH_HEALTH = h2.call_block("/grpc.health.v1.Health/Watch"), h2.message(b"")
+
+
+@pytest.fixture
+def secured(tmp_path):
+    """Gives the configuration of a node that also takes plaintext, and the context of a client."""
+    certificates = Certificates(tmp_path / "certs")
+    files, context = certificates.client(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(files[0])
+    context.load_cert_chain(files[1], files[2])
+    tls = {**certificates.node(), "mode": "allow"}
+    return lambda **more: (config_of(tmp_path / "node", tls=tls | more), context)
+
+
+def let_certificates_expire(monkeypatch):
+    monkeypatch.setattr(connection, "time", SimpleNamespace(time=lambda: time.time() + 101 * 24 * 3600))
+
+
+def test_a_vanished_client_is_pinged_and_then_closed(tmp_path, monkeypatch):
+    """One that answers stays. The limits add up to less than 15 s."""
+    interval_s = limits.CHECK_S
+
+    async def main():
+        async with observed_node(config_of(tmp_path)) as node:
+            assert node.port.close_after_checks * interval_s < 15
+            vanished, idle = await node.connect(), await node.connect()
+            vanished.answers = False
+            vanished.start(*WATCH_HEALTH)
+            await vanished.settle()
+            monkeypatch.setattr(limits, "CHECK_S", 0.014)
+            await vanished.until()
+            await idle.until(lambda: len(idle.pings) > node.port.close_after_checks)
+            monkeypatch.undo()
+            assert (len(vanished.pings), idle.is_closed) == (1, False)
+            await reached(lambda: not node.port.calls.open)
+
+    asyncio.run(main())
+
+
+def test_a_certificate_that_expires_ends_its_open_connection(secured, monkeypatch):
+    """Even while its input waits for the pacer. Connections without that certificate stay."""
+    config, context = secured()
+
+    async def main():
+        async with observed_node(config) as node:
+            client, plain = await node.connect(tls=context), await node.connect()
+            client.start(*WATCH_HEALTH)
+            await node.check(client)
+            assert not client.is_closed
+            let_certificates_expire(monkeypatch)
+            node.connection_of(client)._waiting = b"input"
+            node.connection_of(client).check()
+            await node.check(plain)
+            await asyncio.wait_for(client.until(), 30)
+            assert not plain.is_closed
+            await node.serve_another()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_a_resumed_session_does_not_outlive_its_certificate(secured, monkeypatch, version):
+    """TLS checks no certificate when it resumes. The node's own checks are off here."""
+    monkeypatch.setattr(limits, "CHECK_S", 1e6)
+    config, context = secured()
+    context.maximum_version = version
+    host, port = config.address.split(":")
+
+    def resume():
+        def dial(session=None):
+            plain = socket.create_connection((host, int(port)), 30)
+            return context.wrap_socket(plain, server_hostname=host, session=session)
+
+        with dial() as first:
+            first.sendall(h2.preface())
+            assert first.recv(100)
+            let_certificates_expire(monkeypatch)
+            with dial(first.session) as second, contextlib.suppress(ConnectionError, ssl.SSLError):
+                second.sendall(h2.preface())
+                assert second.recv(100) == b""
+
+    async def main():
+        async with observed_node(config) as node:
+            await asyncio.to_thread(resume)
+            await node.serve_another()
+
+    asyncio.run(main())
+
+
+def test_an_old_connection_is_asked_to_leave_and_then_closed(secured):
+    """A stream that never ends does not keep it open."""
+    config, context = secured(connection_age_ms=1000)
+
+    async def main():
+        async with observed_node(config) as node:
+            client = await node.connect(tls=context)
+            client.start(*WATCH_HEALTH)
+            await client.until()
+            assert client.goaways[0][:2] == (2**31 - 1, h2.NO_ERROR)
+            assert not client.responses[1].is_over
+
+    asyncio.run(main())
