@@ -9,7 +9,6 @@ spec:
   selector: {app.kubernetes.io/name: holdfast}
   ports:
     - {name: grpc, port: 7400, appProtocol: tcp}
-    - {name: direct, port: 12400, appProtocol: tcp}
     - {name: peer, port: 17400, appProtocol: tcp}
     - {name: https, port: 7500}
 ---

@@ -74,7 +74,6 @@ spec:
             - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
           ports:
             - {name: grpc, containerPort: 7400}
-            - {name: direct, containerPort: 12400}
             - {name: peer, containerPort: 17400}
             - {name: https, containerPort: 7500}
           lifecycle:

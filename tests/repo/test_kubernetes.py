@@ -15,7 +15,6 @@ import yaml
 from holdfast_cli.app import root
 from holdfast_node.config import load
 from holdfast_node.config.addresses import peer_address
-from holdfast_node.limits import DIRECT_PORT_ABOVE
 
 from tests.repo.sources import ROOT
 
@@ -93,8 +92,7 @@ def test_the_configuration_of_each_pod_loads(index, is_first_start, tmp_path):
     assert config.advertise == f"{pod}.{HEADLESS['metadata']['name']}.{DOMAIN}:7400"
     assert config.data_dir.parent == Path(MOUNTS["data"])
     assert Path(config.tls.key_file).parent == Path(MOUNTS["tls"])
-    direct = f"0.0.0.0:{int(config.address.rpartition(':')[2]) + DIRECT_PORT_ABOVE}"
-    listening = [config.address, direct, peer_address(config.address, config.peer_port), config.http_address]
+    listening = [config.address, peer_address(config.address, config.peer_port), config.http_address]
     assert listening == [f"0.0.0.0:{port['containerPort']}" for port in CONTAINER["ports"]]
 
 

@@ -26,7 +26,6 @@ SHIPPED = sorted(set(PACKAGES.values()) - {"holdfast_chaos"})
 ENVIRONMENT = {
     "holdfast_node/__main__.py": "hands it to config.load, which knows the settings below and no others",
     "holdfast_cli/server/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
-    "holdfast_node/rpc/device_port/supervisor.py": "passes it on to the process of the device port",
     "holdfast_cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
     "holdfast_cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast_cli/context_file.py": "where the contexts of the command line are",

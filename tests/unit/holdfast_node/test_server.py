@@ -21,6 +21,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_node.config import Config
 from holdfast_node.monitoring.metrics import METRICS
+from holdfast_node.network.server import check_free
 from holdfast_node.server import StartRefusedError, run
 from holdfast_raft.platform.file_disk import FileDisk, RealFile
 from prometheus_client.parser import text_string_to_metric_families
@@ -195,6 +196,19 @@ def test_a_port_in_use_is_named(tmp_path: Path, which: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         assert address in refusal(config_of(tmp_path, **{which: address}))
+
+
+@pytest.mark.parametrize("which", ["direct_port", "device_port"])
+def test_a_further_port_in_use_is_named_with_its_setting(tmp_path: Path, which: str) -> None:
+    """The main port is free again afterwards."""
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        config = config_of(tmp_path, **{which: port})
+        message = refusal(config)
+
+    assert f"127.0.0.1:{port}" in message
+    assert f"`{which}`" in message
+    check_free(config.address)
 
 
 class FailingFile:

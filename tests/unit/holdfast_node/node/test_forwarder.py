@@ -13,9 +13,9 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
-from holdfast_node.rpc import errors
 
 from tests.one_node import free_ports
+from tests.unit.holdfast_node.statuses import abort
 
 
 class Peer:
@@ -29,7 +29,7 @@ class Peer:
     async def put(self, _: pb.PutRequest, context: Any) -> pb.PutResponse:
         self.calls.append(context.invocation_metadata())
         if self.problem is not None:
-            await context.abort(errors.code_of(self.problem), "m", errors.status_of(self.problem).trailers)
+            await abort(context, self.problem)
         return pb.PutResponse(revision=7)
 
     @asynccontextmanager

@@ -84,7 +84,7 @@ class Peers:
         answers = pb.Answers(node=int(batch.address.removeprefix("node:")))
         for sequence in batch.requests:
             answers.results.add(sequence=sequence).MergeFrom(outcome)
-        self.gateway.on_answers(batch, answers, is_large=answers.ByteSize() > limits.RESPONSE_FREE_BYTES)
+        self.gateway.on_answers(batch, answers, is_large=answers.ByteSize() > limits.UNARY_FREE_BYTES)
 
 
 def ask(

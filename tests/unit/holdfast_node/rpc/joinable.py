@@ -9,9 +9,9 @@ import grpc
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.rpc import errors
 
 from tests.one_node import free_ports
+from tests.unit.holdfast_node.statuses import abort
 
 
 class Cluster:
@@ -27,8 +27,7 @@ class Cluster:
     async def join(self, request: pb.JoinClusterRequest, context: Any) -> pb.JoinClusterResponse:
         self.asked.append(request)
         if self.problems:
-            problem = self.problems.pop(0)
-            await context.abort(errors.code_of(problem), str(problem), errors.status_of(problem).trailers)
+            await abort(context, self.problems.pop(0))
         return pb.JoinClusterResponse(
             cluster_id="prod",
             node=self.node,

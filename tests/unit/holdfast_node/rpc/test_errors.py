@@ -14,6 +14,7 @@ from holdfast.types import Outcome
 from holdfast.v1 import types_pb2 as types
 from holdfast_node.node.forwarder import error_of
 from holdfast_node.requests import messages
+from holdfast_node.requests.call import Code
 from holdfast_node.rpc import errors
 from holdfast_node.v1 import frame_pb2 as private
 
@@ -24,8 +25,10 @@ def failure(code: grpc.StatusCode, *metadata: tuple[str, bytes]) -> grpc.aio.Aio
 
 @pytest.mark.parametrize("reason", list(Reason))
 def test_every_reason_has_a_status(reason: Reason) -> None:
-    """The status is never OK."""
-    assert errors.code_of(error(reason, "m")) is not grpc.StatusCode.OK
+    """It has the number that gRPC gives it, and is never OK."""
+    code = errors.code_of(error(reason, "m"))
+
+    assert code == grpc.StatusCode[code.name].value[0] != 0
 
 
 @pytest.mark.parametrize("reason", list(Reason))
@@ -33,7 +36,7 @@ def test_an_unknown_outcome_never_leaves_as_unavailable(reason: Reason) -> None:
     """Generic clients retry UNAVAILABLE by themselves, so a write could take effect twice."""
     problem = error(reason, "m", outcome=Outcome.UNKNOWN)
 
-    assert errors.code_of(problem) is not grpc.StatusCode.UNAVAILABLE
+    assert errors.code_of(problem) is not Code.UNAVAILABLE
 
 
 def test_an_error_of_another_node_is_passed_on() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import grpc
 import pytest
-from holdfast.errors import Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
@@ -17,6 +17,7 @@ from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Method
 from holdfast_node.requests.request import Answered
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache.service import NO_REPEAT, CacheService
@@ -30,6 +31,23 @@ CONFIG = SimpleNamespace(
 )
 
 
+class AwaitedCall(Call):
+    """A call without a port. outcome: what its port would send."""
+
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context.caller(Credentials()), 0.0)
+        self.outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    def finish(self, outcome: bytes | StatusError | None) -> None:
+        self.outcome.set_result(outcome)
+
+
+def formed_context(traffic: Traffic) -> NodeContext:
+    context = NodeContext("test", 1, None, traffic, float, int, str, incarnation=1)
+    context.gate.is_known.set()
+    return context
+
+
 def serve(
     traffic: Traffic,
     problem: Exception | None,
@@ -37,25 +55,29 @@ def serve(
     method: str = "Put",
     is_repeated: bool = False,
     data: bytes = PUT,
-) -> bytes | None:
-    """Serves a call of Cache on a node whose gateway fails with this error."""
+) -> Any:
+    """The response or status of a call of Cache, on a node whose gateway fails with this error."""
 
-    async def ask(*_: Any) -> Answered:
-        if problem is not None:
+    def submit(_asked: Any, _call: Call, done: Any) -> None:
+        if problem is not None and not isinstance(problem, HoldfastError):
             raise problem
-        return Answered(pb.Answers(), pb.Result(revision=1))
+        asyncio.get_running_loop().call_soon(done, problem or Answered(pb.Answers(), pb.Result(revision=1)))
 
-    context = NodeContext("test", 1, None, traffic, float, int, str)
-    context.gate.is_known.set()
-    handlers = Handlers(context, CONFIG, CacheService(context, SimpleNamespace(ask=ask), None).methods())
-    call = Call(context.caller(Credentials()), 0.0, is_repeated=is_repeated)
-    return asyncio.run(handlers.serve(handlers.find(f"/holdfast.v1.Cache/{method}"), data, call))
+    async def main() -> Any:
+        context = formed_context(traffic)
+        service = CacheService(context, SimpleNamespace(submit=submit), None)
+        handlers, call = Handlers(context, CONFIG, service.methods()), AwaitedCall(context)
+        call.is_repeated = is_repeated
+        handlers.start(handlers.find(f"/holdfast.v1.Cache/{method}".encode()), data, call)
+        return await call.outcome
+
+    return asyncio.run(main())
 
 
 def refused(traffic: Traffic, problem: Exception | None, **named: Any) -> tuple[StatusError, types.Error]:
-    with pytest.raises(StatusError) as caught:
-        serve(traffic, problem, **named)
-    return caught.value, types.Error.FromString(dict(caught.value.trailers)[errors.ERROR_KEY])
+    status = serve(traffic, problem, **named)
+    assert isinstance(status, StatusError)
+    return status, types.Error.FromString(dict(status.trailers)[errors.ERROR_KEY])
 
 
 def test_a_success_passes_and_is_timed() -> None:
@@ -112,7 +134,7 @@ def test_a_refused_repeat_leaves_the_outcome_unknown(reason: Reason, outcome: Ou
 
     status, problem = refused(Traffic(), last, is_repeated=True)
 
-    assert status.code == errors.code_of(last).value[0]
+    assert status.code == errors.code_of(last)
     assert (problem.message, problem.outcome) == ("the last", outcome)
 
 
@@ -126,4 +148,49 @@ def test_a_write_whose_repeat_would_be_refused_is_not_repeated() -> None:
     assert (problem.reason, problem.outcome) == (Reason.NO_QUORUM, Outcome.REFUSED)
     assert NO_REPEAT[0] in status.trailers
     assert NO_REPEAT[0] not in refused(Traffic(), error(Reason.NO_QUORUM, "m"), data=named)[0].trailers
-    assert serve(Traffic(), None, data=named, is_repeated=True)
+    assert isinstance(serve(Traffic(), None, data=named, is_repeated=True), bytes)
+
+
+def test_a_quick_method_waits_until_the_cluster_has_formed() -> None:
+    """Before that, the node knows neither the rights nor the incarnation for its tokens."""
+
+    async def main() -> None:
+        context = formed_context(Traffic())
+        context.gate.is_known.clear()
+        method = Method(
+            path="/holdfast.v1.Cache/Put",
+            serve=lambda _request, _call, done: done(b"formed" if context.is_formed else b"early"),
+            request=pb.PutRequest,
+            takes_stream=False,
+            gives_stream=False,
+            is_quick=True,
+        )
+        call = AwaitedCall(context)
+        Handlers(context, CONFIG, [method]).start(method, PUT, call)
+        asyncio.get_running_loop().call_soon(context.gate.is_known.set)
+
+        assert await call.outcome == b"formed"
+
+    asyncio.run(main())
+
+
+def test_a_handler_is_cancelled_when_its_call_ends() -> None:
+    """Nothing is sent then. Otherwise the watches of lost clients would stay."""
+
+    async def main() -> None:
+        context, started = formed_context(Traffic()), asyncio.Event()
+
+        async def forever(_request: Any, _call: Call) -> None:
+            started.set()
+            await asyncio.Event().wait()
+
+        method = Method("/holdfast.v1.Cache/Stream", forever, None, takes_stream=True, gives_stream=True)
+        handlers, call = Handlers(context, CONFIG, [method]), AwaitedCall(context)
+        handlers.start(method, b"", call)
+        await started.wait()
+        call.end()
+        await asyncio.wait_for(handlers.close(), 20)
+
+        assert not call.outcome.done()
+
+    asyncio.run(main())

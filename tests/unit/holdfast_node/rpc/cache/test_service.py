@@ -311,7 +311,7 @@ def test_refused_calls_are_freed_without_the_garbage_collector(
                 await refusal(stub.Put(pb.PutRequest(key=KEY)))
             await led(channel)
             gc.collect()
-            kinds = (Call, StatusError, HoldfastError, grpc.aio.AbortError)
+            kinds = (Call, StatusError, HoldfastError)
             return [repr(each) for each in gc.garbage if isinstance(each, kinds)]
 
     try:

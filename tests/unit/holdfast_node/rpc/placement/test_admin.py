@@ -20,12 +20,12 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.forwarder import FORWARDED_KEY, Forwarder
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.requests.call import Call
-from holdfast_node.rpc import errors
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_raft.errors import NoQuorum, NotLeader, RaftError, Stopped
 
 from tests.one_node import config_of, error_of, free_ports, led, one_node
+from tests.unit.holdfast_node.statuses import abort
 
 Scenario = Callable[[Any], Awaitable[Any]]
 
@@ -228,7 +228,7 @@ class Peer:
         if self.drops:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "connection reset")
         if self.problem is not None:
-            await context.abort(errors.code_of(self.problem), "m", errors.status_of(self.problem).trailers)
+            await abort(context, self.problem)
         return pb.GetPlanningResponse(planning=pb.Planning(plans_max=self.number))
 
     @asynccontextmanager
@@ -285,7 +285,8 @@ def sent_on(
                     await stack.enter_async_context(peer.serving())
             handler: Any = PlacementAdmin(served, core, LeaderCalls(served, core, forwarder)).handlers()[verb]
             caller: Any = SimpleNamespace(vouched=lambda: "ann:1")
-            call = Call(caller, time.monotonic(), 30, is_forwarded=is_forwarded)
+            call = Call(caller, time.monotonic(), 30)
+            call.is_forwarded = is_forwarded
             return await handler(getattr(pb, f"{verb}Request")(), call)
 
     return asyncio.run(main())
