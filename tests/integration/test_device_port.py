@@ -1,8 +1,8 @@
-"""The device port, which is a process beside its node."""
+"""The device port: a further listener of the node, for `Devices` and health checks alone."""
 
 from __future__ import annotations
 
-import os
+import asyncio
 import signal
 import socket
 import subprocess
@@ -13,15 +13,21 @@ from pathlib import Path
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from holdfast._shared.network.direct import OPENING, framed
+from holdfast._shared.protocol import wire
 from holdfast.v1 import cache_pb2, cache_pb2_grpc
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
-from holdfast_node.rpc.device_port.backlog import WINDOW
+from holdfast_chaos.cluster.layout import free_ports
+from holdfast_node import limits
+from holdfast_node.requests.admission import BATCH_MAX
 
 from bench import exposition
-from bench.processes import children
+from tests.certificates import Certificates
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import SecuredCluster, command
+from tests.one_node import config_of, one_node
+from tests.sockets import PING, PREFACE, answer_to, dialled
 
 REQUEST = pb.DevicesSyncRequest(namespace="fleet", device="lamp-1")
 
@@ -67,13 +73,13 @@ def test_it_serves_health_checks_and_errors_but_no_keys(channel):
 
 
 def test_watches_hold_no_place_and_end_in_the_node_with_their_client(cluster, channel):
-    """More of them than the window has room for."""
+    """More of them than a batch has room for."""
 
     def watches():
         return exposition.total(exposition.parsed(cluster.nodes[1].ask("/metrics")[1]), "holdfast_watches")
 
     request = pb.DevicesWatchRequest(namespace="fleet", device="watched")
-    opened = [DevicesStub(channel).Watch(request, timeout=100) for _ in range(2 * WINDOW)]
+    opened = [DevicesStub(channel).Watch(request, timeout=100) for _ in range(2 * BATCH_MAX)]
     assert all(next(watch).missing for watch in opened)
     assert sync(channel).full
     assert watches() == len(opened)
@@ -82,43 +88,54 @@ def test_watches_hold_no_place_and_end_in_the_node_with_their_client(cluster, ch
     eventually(lambda: not watches(), "the node has ended the watches")
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
-def test_it_is_replaced_when_it_ends_or_freezes(cluster, channel, number):
-    """It gives way to its node."""
-    (pid,) = children(cluster.nodes[1].pid)
-    assert os.getpriority(os.PRIO_PROCESS, pid) > os.getpriority(os.PRIO_PROCESS, cluster.nodes[1].pid)
-    os.kill(pid, number)
-    eventually(lambda: not Path(f"/proc/{pid}").exists(), "the node has noticed", 100)
-    assert sync(channel).full
+def test_it_takes_only_small_messages(cluster, channel):
+    """The main port takes the same one, and names the field that is too large."""
+    large = pb.DevicesSyncRequest(namespace="fleet", device="lamp-1", reported=f'{{"a": "{"x" * 300_000}"}}')
+    with pytest.raises(grpc.RpcError, match="RESOURCE_EXHAUSTED"):
+        sync(channel, large)
+    with cluster.nodes[1].channel() as main, pytest.raises(grpc.RpcError, match="INVALID_ARGUMENT"):
+        sync(main, large)
 
 
-def test_a_frozen_one_does_not_outlive_its_node_and_health_tells_while_it_is_closed(cluster, channel):
-    """Here another program has taken its port."""
-    node = cluster.nodes[1]
-    os.kill(*children(node.pid), signal.SIGSTOP)
-    node.kill()
-    cluster.start()
-    os.kill(node.pid, signal.SIGSTOP)
-    os.kill(*children(node.pid), signal.SIGKILL)
-    eventually(lambda: not is_open(cluster.port), "the port is closed")
-    with socket.create_server(("127.0.0.1", int(cluster.port.partition(":")[2]))):
-        os.kill(node.pid, signal.SIGCONT)
-        eventually(lambda: "device port is closed: cannot listen" in node.ask("/readyz")[1], "a warning")
-    assert sync(channel).full
-    eventually(lambda: "device port" not in node.ask("/readyz")[1], "no warning")
+def test_it_has_no_direct_path(cluster):
+    """That would serve keys."""
+    greeting = framed(OPENING) + framed(wire.hello(bytes(16), ""))
+    assert answer_to(dialled(cluster.nodes[1].address), greeting)
+    assert not answer_to(dialled(cluster.port), greeting)
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP])
-def test_it_closes_when_its_node_ends_or_freezes(cluster, channel, number):
+def test_it_leaves_a_silent_device_alone_for_longer(tmp_path, monkeypatch):
+    """The main port has pinged and closed a younger connection by then."""
+    monkeypatch.setattr(limits, "CHECK_S", 0.1)
+    config = config_of(tmp_path, device_port=free_ports(1)[0])
+
+    async def silent(port):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(PREFACE)
+        return reader, writer
+
+    async def main():
+        async with one_node(config):
+            device, device_writer = await silent(config.device_port)
+            with closing(device_writer):
+                for _ in range(2):
+                    other, other_writer = await silent(int(config.address.partition(":")[2]))
+                    with closing(other_writer):
+                        assert PING in await other.read()
+                assert PING not in await device.read(4096)
+                assert not device.at_eof()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_it_closes_when_its_node_ends(cluster, channel, number):
     """Devices then turn to another node. It returns with its node."""
     node = cluster.nodes[1]
-    os.kill(node.pid, number)
-    eventually(lambda: not is_open(cluster.port), "the port is closed", 100)
-    if number == signal.SIGSTOP:
-        os.kill(node.pid, signal.SIGCONT)
-    else:
-        assert node.process.wait(60) == (0 if number == signal.SIGTERM else -number)
-        cluster.start()
+    node.signal(number)
+    assert node.process.wait(60) == (0 if number == signal.SIGTERM else -number)
+    assert not is_open(cluster.port)
+    cluster.start()
     assert sync(channel).full
 
 
@@ -164,3 +181,18 @@ def test_rights_and_new_certificates_hold_there_too(tmp_path):
             step()
         with connected("lamp-1") as renewed:  # of the new CA
             assert sync(renewed).full
+
+
+def test_it_takes_no_plaintext_while_the_main_port_takes_both(tmp_path):
+    """During the move of a cluster to TLS."""
+    tls = Certificates(tmp_path / "certs").node() | {"mode": "allow"}
+    config = config_of(tmp_path / "data", device_port=free_ports(1)[0], tls=tls)
+
+    def answers():
+        return [answer_to(dialled(at), PREFACE) for at in (config.address, f"127.0.0.1:{config.device_port}")]
+
+    async def main():
+        async with one_node(config):
+            return await asyncio.to_thread(answers)
+
+    assert [bool(answer) for answer in asyncio.run(main())] == [True, False]

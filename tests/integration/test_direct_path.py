@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import signal
 import socket
@@ -16,16 +15,21 @@ from concurrent.futures import ThreadPoolExecutor
 import holdfast
 import pytest
 from holdfast._blocking.own_thread import OwnThread
-from holdfast._shared.network.direct import OPENING, framed
+from holdfast._shared.network.direct import OPENING, READ_AHEAD_BYTES, framed
 from holdfast._shared.protocol import wire
 from holdfast.errors import ConditionFailedError, PermissionDeniedError, SomeFailedError, UnauthenticatedError
-from holdfast_chaos.cluster.layout import DIRECT_ABOVE
-from holdfast_node.network.direct_port import DirectPort
+from holdfast_chaos.cluster.layout import free_ports
+from holdfast_node.network import server
+from holdfast_node.network.direct_connection import AcceptedDirect
+from holdfast_node.network.listener import Listener
 
 from bench import exposition
 from tests.integration.process_cluster import eventually, running, verified
 from tests.integration.secured_cluster import command, secured
-from tests.one_node import config_of, one_node
+from tests.one_node import config_of, one_node, opened_stream
+from tests.sockets import PREFACE, answer_to, dialled
+
+GREETING = framed(OPENING) + framed(wire.hello(bytes(16), ""))
 
 
 @pytest.fixture(scope="module")
@@ -49,17 +53,6 @@ def metric(cluster, name):
     return sum(sum(exposition.parsed(n.ask("/metrics")[1])[name].values()) for n in cluster.nodes.values())
 
 
-def dialled(node):
-    return socket.create_connection(("127.0.0.1", int(node.address.rpartition(":")[2]) + DIRECT_ABOVE), 30)
-
-
-def answer_to(connection, data):
-    with contextlib.suppress(ConnectionError, ssl.SSLError), connection:
-        connection.sendall(data)
-        return connection.recv(4096)
-    return b""
-
-
 def test_the_path_can_be_switched_and_shows_in_metrics(cluster, client, monkeypatch):
     """By the argument and by the variable."""
     before = metric(cluster, "holdfast_direct_frames_total")
@@ -72,11 +65,74 @@ def test_the_path_can_be_switched_and_shows_in_metrics(cluster, client, monkeypa
     assert metric(cluster, "holdfast_direct_frames_total") > before
 
 
-def test_no_call_fails_when_the_direct_port_closes(tmp_path, monkeypatch):
-    """Increments under way count once, and the stream goes on over gRPC."""
-    ports, opening = [], DirectPort.open
-    monkeypatch.setattr(DirectPort, "open", lambda port: ports.append(port) or opening(port))
+@pytest.mark.parametrize("has_own_port", [False, True])
+def test_the_node_names_the_port_of_the_direct_path(tmp_path, has_own_port):
+    """It is the main one, unless `direct_port` names a further one. Each serves both protocols."""
+    own = free_ports(1)[0] if has_own_port else 0
+    config = config_of(tmp_path, direct_port=own)
+    named = f"127.0.0.1:{own}" if own else config.address
+
+    async def run():
+        async with one_node(config) as channel, opened_stream(channel) as (_, welcome):
+            assert welcome.direct_address == named
+            for address, first in itertools.product({named, config.address}, (GREETING, PREFACE)):
+                assert await asyncio.to_thread(answer_to, dialled(address), first)
+
+    asyncio.run(run())
+
+
+def test_a_node_without_the_direct_path_neither_names_nor_serves_it(tmp_path):
+    """Its `direct_port` stays closed."""
+    config = config_of(tmp_path, direct=False, direct_port=free_ports(1)[0])
+
+    async def run():
+        async with one_node(config) as channel, opened_stream(channel) as (_, welcome):
+            assert not welcome.direct_address
+            assert not await asyncio.to_thread(answer_to, dialled(config.address), GREETING)
+            with pytest.raises(ConnectionRefusedError):
+                dialled(f"127.0.0.1:{config.direct_port}")
+
+    asyncio.run(run())
+
+
+@pytest.fixture
+def accepted(monkeypatch):
+    """The transports of the direct connections that nodes in this process accept."""
+    found, made = [], AcceptedDirect.connection_made
+    monkeypatch.setattr(AcceptedDirect, "connection_made", lambda at, new: found.append(new) or made(at, new))
+    return found
+
+
+def test_the_kernel_reads_little_ahead_on_the_direct_path(tmp_path, accepted):
+    """The node cannot refuse what waits there, so it would serve expired requests when it is overloaded."""
     config = config_of(tmp_path)
+
+    async def run():
+        async with one_node(config):
+            with dialled(config.address) as connection:
+                connection.sendall(GREETING)
+                await asyncio.to_thread(connection.recv, 1)
+                return accepted[0].get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+
+    with socket.socket() as bounded:
+        bounded.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, READ_AHEAD_BYTES)
+        assert asyncio.run(run()) == bounded.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+
+
+def test_no_call_fails_when_the_direct_port_closes(tmp_path, monkeypatch, accepted):
+    """Increments under way count once, and the stream goes on over gRPC."""
+    config, listeners = config_of(tmp_path, direct_port=free_ports(1)[0]), {}
+
+    def listener(sockets, *more, **named):
+        port = sockets[0].getsockname()[1]
+        return listeners.setdefault(port, Listener(sockets, *more, **named))
+
+    async def close():
+        listeners[config.direct_port].close()
+        for transport in accepted:
+            transport.abort()
+
+    monkeypatch.setattr(server, "Listener", listener)
 
     async def count_until(client, path):
         for count in itertools.count(1):
@@ -88,9 +144,7 @@ def test_no_call_fails_when_the_direct_port_closes(tmp_path, monkeypatch):
     async def run():
         async with one_node(config), holdfast.connect(config.address, timeout_s=30) as client:
             counts = await asyncio.gather(*(count_until(client, "direct") for _ in range(20)))
-            _, *more = await asyncio.gather(
-                ports[0].close(), *(count_until(client, "grpc") for _ in range(20))
-            )
+            *more, _ = await asyncio.gather(*(count_until(client, "grpc") for _ in range(20)), close())
             assert int((await client.get("n")).value) == sum(counts + more)
 
     asyncio.run(run())
@@ -175,29 +229,38 @@ def test_columns_span_shards_large_values_and_an_outdated_map(cluster, client):
 
 
 @pytest.mark.parametrize(
-    "data", [b"GET / HTTP/1.1\r\n\r\n", framed(b"hello"), framed(OPENING) + b"\xff" * 4, b"\x16\x03\x01"]
+    ("data", "first_line"),
+    [
+        (b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.1 400 Bad Request"),
+        (framed(b"hello"), b""),
+        (framed(OPENING) + b"\xff" * 4, b""),
+        (b"\x16\x03\x01", b"this port does not use TLS"),
+    ],
 )
-def test_other_bytes_close_the_connection(cluster, data):
-    """Without a stack in the log."""
-    assert answer_to(dialled(cluster.nodes[1]), data) == b""
+def test_other_bytes_close_the_connection(cluster, data, first_line):
+    """Without a stack in the log. Clients of HTTP/1 and TLS are told why."""
+    with dialled(cluster.nodes[1].address) as connection, connection.makefile("rb") as file:
+        connection.sendall(data)
+        assert file.read().partition(b"\n")[0].strip() == first_line
     assert "Traceback" not in cluster.nodes[1].log()
 
 
 def test_tls_and_rights_are_those_of_grpc(tmp_path):
     """Tokens and certificates name the user, a denied row spares the others, and old connections end."""
-    greeting = framed(OPENING) + framed(wire.hello(bytes(16), ""))
     with secured(tmp_path, 1, TLS_CONNECTION_AGE_MS="3000") as cluster:
         node, token = cluster.nodes[1], cluster.user("ann", "read write -n default --prefix a")
         context = ssl.create_default_context(cafile=cluster.tls.ca)
         with_token = framed(OPENING + f"Bearer {token}".encode()) + framed(wire.hello(bytes(16), ""))
-        assert not answer_to(dialled(node), with_token)
-        assert not answer_to(context.wrap_socket(dialled(node), server_hostname="127.0.0.1"), with_token)
+        assert not answer_to(dialled(node.address), with_token)
+        assert not answer_to(
+            context.wrap_socket(dialled(node.address), server_hostname="127.0.0.1"), with_token
+        )
         context.load_cert_chain(cluster.tls.cert, cluster.tls.key)
         with (
-            context.wrap_socket(dialled(node), server_hostname="127.0.0.1") as old,
+            context.wrap_socket(dialled(node.address), server_hostname="127.0.0.1") as old,
             old.makefile("rb") as file,
         ):
-            old.sendall(greeting)
+            old.sendall(GREETING)
             assert file.read().endswith(framed(wire.GOODBYE))
         by_certificate = holdfast.connect_blocking(node.address, tls=cluster.certificates.client("ann"))
         with by_certificate, cluster.connect(token) as by_token:

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import holdfast
 import pytest
+from holdfast._shared.network import failures
+from holdfast._shared.network.credentials import CredentialFiles
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
@@ -74,6 +76,14 @@ def test_a_client_is_told_why_it_cannot_connect(single, tmp_path, mistake):
 
     with pytest.raises(holdfast.TlsError, match=cause):
         holdfast.connect_blocking(single.endpoints, tls=tls, timeout_s=600)
+
+
+def test_a_diagnosis_that_finds_no_fault_does_not_wait(single, monkeypatch):
+    """A node sends nothing before the client has. The time allowed here is longer than that of this test."""
+    monkeypatch.setattr(failures, "PROBE_S", 600)
+    credentials = CredentialFiles(single.certificates.client("a")).current
+
+    assert asyncio.run(asyncio.wait_for(failures.diagnose(single.endpoints, credentials), 20)) == ""
 
 
 def test_the_command_line_takes_tls_from_a_context(single, tmp_path):

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from socket import SO_RCVBUF, SOL_SOCKET
 from typing import Any, Final
 
 from holdfast._shared.network.direct import (
     EOF,
     MESSAGE_BYTES_MAX,
     OPENING,
+    READ_AHEAD_BYTES,
     DirectConnection,
     framed,
 )
@@ -36,6 +38,8 @@ class AcceptedDirect(DirectConnection):
     def __init__(self, socket: Socket, transport: asyncio.Transport, port: Port) -> None:
         super().__init__()
         self.connection_made(transport)
+        with contextlib.suppress(OSError):  # the node cannot refuse what waits in the kernel
+            transport.get_extra_info("socket").setsockopt(SOL_SOCKET, SO_RCVBUF, READ_AHEAD_BYTES)
         self.held_bytes = 0
         self._socket, self._port = socket, port
         self._stalled_checks = 0

@@ -52,7 +52,7 @@ class HttpServer:
     async def start(self, host: str, port: int) -> int:
         """Starts listening and returns the port. Raises PortInUseError."""
         sockets = bind(host, port, "HTTP")
-        self._listener = Listener(sockets, self._serve)
+        self._listener = Listener(sockets, self._serve, silent_max=CONNECTIONS_MAX)
         return int(sockets[0].getsockname()[1])
 
     def replace(self, pages: Mapping[str, Callable[[], Page]]) -> None:

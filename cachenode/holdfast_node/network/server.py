@@ -192,6 +192,9 @@ class Server:
     async def close(self) -> None:
         """Ends all calls and connections, after their last responses could leave."""
         connections = await self._connections()
+        if self._tls is not None:
+            with contextlib.suppress(OSError):
+                (self._config.data_dir / ADMIN_SOCKET).unlink()
         await self._until(lambda each: not (each.direct or (each.grpc and each.grpc.h2.streams)), GRACE_S)
         tasks = [each.direct.task for each in connections if each.direct]
         for connection in connections:

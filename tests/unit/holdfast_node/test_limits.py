@@ -17,9 +17,9 @@ def test_the_limits_are_the_published_ones() -> None:
 
 
 def test_every_limit_is_a_positive_integer() -> None:
-    """Zero or another type is a typing mistake."""
+    """Zero or another type is a typing mistake. Only seconds and shares are floats."""
     bounds = {name: value for name, value in vars(limits).items() if name.isupper()}
     assert len(bounds) > 30
     for name, value in bounds.items():
-        assert type(value) is int, name
+        assert type(value) is (float if name.endswith(("_S", "_SHARE")) else int), name
         assert value > 0, name

@@ -26,6 +26,7 @@ from holdfast_node.server import StartRefusedError, run
 from holdfast_raft.platform.file_disk import FileDisk, RealFile
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.certificates import Certificates
 from tests.one_node import config_of, led, one_node
 
 
@@ -165,6 +166,20 @@ def test_a_restart_keeps_what_was_written(tmp_path: Path) -> None:
             return bytes(response.item.value)
 
     assert asyncio.run(main()) == b"k"
+
+
+def test_the_admin_socket_ends_with_its_node(tmp_path: Path) -> None:
+    """Tools that copy or archive the data directory cannot read a socket."""
+    config = config_of(tmp_path / "data", tls=Certificates(tmp_path / "certs").node())
+    path = config.data_dir / "admin.sock"
+
+    async def main() -> None:
+        async with one_node(config):
+            assert path.is_socket()
+
+    asyncio.run(main())
+
+    assert not path.exists()
 
 
 def test_a_directory_without_a_node_is_refused(tmp_path: Path) -> None:

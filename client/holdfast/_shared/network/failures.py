@@ -1,7 +1,7 @@
 """Why a TLS handshake failed, with the remedy.
 
 gRPC often reports only that a socket was closed. `diagnose` therefore repeats the handshake with `ssl`, at
-the same address, and sends nothing else.
+the same address. After that it sends only the preface of HTTP/2.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final
 from holdfast._shared.network.credentials import Credentials
 
 PROBE_S: Final = 2.0
+_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 # Codes of OpenSSL's X509_V_ERR_*.
 _NOT_YET_VALID, _EXPIRED, _WRONG_PURPOSE = 9, 10, 26
@@ -96,11 +97,12 @@ async def diagnose(address: str, credentials: Credentials | None) -> str:
 async def _after_handshake(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, credentials: Credentials | None
 ) -> str:
-    """In TLS 1.3 the server checks the client after the handshake. If it agrees, it starts HTTP/2."""
+    """In TLS 1.3 the server checks the client after the handshake. If it agrees, it answers the preface."""
     if credentials is None:
         return _NEEDS_TLS
     if writer.get_extra_info("ssl_object").selected_alpn_protocol() != "h2":
         return "it does not serve gRPC: use the node's gRPC port, not that for HTTP or for other nodes"
+    writer.write(_PREFACE)
     try:
         if await reader.read(1):
             return ""

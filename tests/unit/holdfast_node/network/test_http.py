@@ -136,8 +136,7 @@ def test_a_port_in_use_is_named() -> None:
 @pytest.mark.parametrize("sent", [b"", b"GET /a HT"])
 def test_slow_clients_do_not_keep_a_probe_out(sent: bytes, monkeypatch) -> None:
     """The oldest of them loses its connection."""
-    for name in ("http.CONNECTIONS_MAX", "listener.SILENT_MAX"):
-        monkeypatch.setattr(f"holdfast_node.network.{name}", 2)
+    monkeypatch.setattr("holdfast_node.network.http.CONNECTIONS_MAX", 2)
     for name in ("http.REQUEST_SECONDS_MAX", "listener.SILENT_S"):
         monkeypatch.setattr(f"holdfast_node.network.{name}", 1000)
 

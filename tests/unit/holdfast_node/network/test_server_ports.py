@@ -13,8 +13,7 @@ from holdfast_node.network import listener, server
 from holdfast_node.network.listener import PortInUseError
 
 from tests.one_node import config_of, led, one_node
-
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000 04 00 00000000")  # with empty settings
+from tests.sockets import PREFACE
 
 
 def test_a_taken_port_is_named_and_a_free_one_stays_free() -> None:

@@ -48,7 +48,8 @@ def test_a_crowd_is_served_in_batches_or_told_when_to_return(monkeypatch):
     asyncio.run(crowd())
 
     assert (max(sizes), order) == (BATCH_MAX, [0, *range(100, 600)])
-    assert (len(times), times) == (400, sorted(set(times)))
+    assert (len(times), times) == (400, sorted(times))
+    assert len(set(times)) >= 200  # whole milliseconds, at the first estimate of two calls in each
 
 
 def test_a_call_is_refused_at_once_if_its_turn_would_come_too_late():
