@@ -22,7 +22,7 @@ from holdfast_cli.devices.fleet import SETTINGS
 
 from bench import holdfast_side, percentiles
 from bench.holdfast_side import Holdfast, elections
-from bench.processes import CpuMeter, StealMeter, children, peak_rss_bytes, rss_bytes
+from bench.processes import CpuMeter, StealMeter, peak_rss_bytes, rss_bytes
 from bench.quiet import wait
 from tests.integration.example_programs import compile_go
 from tests.integration.process_cluster import ProcessCluster
@@ -87,7 +87,6 @@ def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
     side.come_to_rest()
 
     pids = side.pids()
-    pids |= {f"port of {name}": child for name, pid in pids.items() for child in children(pid)}
 
     def run(devices: list[str], *flags: str) -> float:
         words = ["env", "GOMAXPROCS=1", "GOGC=400", home / "bin/fleetload", *flags, options.ports]

@@ -7,8 +7,8 @@ Invariants: the bytes of a direction keep their order, and none is dropped befor
 of a connection also travels over the link, so a cut hides it. Memory is bounded, because a link that does not
 deliver stops reading from its sender.
 
-A proxy does not look into the bytes, so TLS works. It listens for gRPC, the direct path and peers. All lead
-to the node over the same links, so a cut affects every protocol.
+A proxy does not look into the bytes, so TLS works. It listens for clients, for peers, and for the direct
+path of older nodes. All lead to the node over the same links, so a cut affects every protocol.
 """
 
 from __future__ import annotations

@@ -49,8 +49,8 @@ def register(root: click.Group) -> None:
 )
 @click.option(
     "--base-port", type=click.IntRange(1, 55_000),
-    help="Node i (from 0) listens on this port + i for gRPC, + 100 + i for HTTP, + 5000 + i for the direct"
-    " path and + 10000 + i for the other nodes. Default: 7400.",
+    help="Node i (from 0) listens on this port + i for clients, + 100 + i for HTTP and + 10000 + i for"
+    " the other nodes. Default: 7400.",
 )  # fmt: skip
 @click.option(
     "--data", "folder", type=click.Path(path_type=Path, file_okay=False), default=Path(".holdfast"),
