@@ -85,6 +85,15 @@ SCAN_BYTES_MAX: Final = MIB
 # Keys that one page may examine, including those that it does not return. Takes about 1 ms.
 SCAN_VISITS_MAX: Final = 2 * SCAN_ITEMS_MAX
 
+# ---- unary GetMany and PutMany -----------------------------------------------------------------------
+
+# Beyond these the call is refused INVALID.
+MANY_ROWS_MAX: Final = 1000
+MANY_REQUEST_BYTES_MAX: Final = 4 * MIB
+# The results of a GetMany. Beyond it, rows are answered TOO_MANY_KEYS. Together with 1 MiB of text and the
+# errors of rows it stays below the 4 MiB that gRPC clients accept by default.
+MANY_RESULTS_BYTES_MAX: Final = 2 * MIB
+
 # ---- streams (a frame over a limit is refused as a whole, the stream continues) ------------------------
 
 FRAME_BYTES_MAX: Final = 4 * MIB
@@ -225,6 +234,7 @@ assert FRAME_BYTES_MAX >= OPERATION_BYTES_MAX + 64 * KIB, (
 assert FRAME_BYTES_MAX * FRAMES_IN_FLIGHT_MAX <= NODE_IN_FLIGHT_BYTES_MAX, "one stream must fit the node"
 assert RESPONSE_FREE_BYTES < RESPONSE_BYTES < NODE_UNSENT_BYTES_MAX, "large responses must be possible"
 assert VALUE_BYTES_MAX < ANSWER_BYTES_MAX < NODE_WRITES_ANSWER_BYTES_MAX, "the largest answer must have room"
+assert OPERATION_BYTES_MAX < MANY_RESULTS_BYTES_MAX, "a GetMany must answer its first key"
 assert SLICE_BYTES <= STREAM_REPLAY_BYTES_MAX < NODE_REPLAY_BYTES_MAX, "a stream must not fill the node"
 assert NODE_IN_FLIGHT_OPERATIONS_A_SECOND >= 2 * FRAME_OPERATIONS_MAX, "two of the largest frames must fit"
 assert TIMEOUT_MS_DEFAULT <= TIMEOUT_MS_MAX <= NOT_AFTER_AHEAD_MS_MAX, "a deadline must be a valid not_after"

@@ -173,6 +173,29 @@ def test_operations_on_keys(cluster, caller):
     assert wrong == []
 
 
+def of_rows(call, request, options):
+    """What becomes of each row. If none succeeds, all have the status of the call."""
+    try:
+        results = call(request, **options).results
+    except grpc.RpcError as failure:
+        return [failure.code().name] * 3
+    return [Reason(result.error.reason).name if result.error.reason else "OK" for result in results]
+
+
+@pytest.mark.parametrize("caller", MAY)
+def test_each_row_needs_its_own_right(cluster, caller):
+    """A row neither gains nor loses by the rights to its neighbours."""
+    prefixes = (NEAR, OWN, ALL)
+    keys = [prefix + b"row" for prefix in prefixes]
+    for channel, options in ways(cluster, caller):
+        stub = CacheStub(channel)
+        for namespace in NAMESPACES:
+            puts = pb.PutManyRequest(namespace=namespace, rows=[{"key": key} for key in keys])
+            gets = pb.GetManyRequest(namespace=namespace, keys=keys)
+            assert of_rows(stub.PutMany, puts, options) == [expected(caller, each, "w") for each in prefixes]
+            assert of_rows(stub.GetMany, gets, options) == [expected(caller, each, "r") for each in prefixes]
+
+
 FOR_ALL = {"WhoAmI", "GetMap", "WatchMap", "ListNamespaces"}
 TO_MONITOR = {
     "ListNodes",

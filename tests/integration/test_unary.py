@@ -144,6 +144,53 @@ def test_increments_repeated_by_grpc_are_applied_once(cluster: ProcessCluster) -
         cluster.start()
 
 
+def test_the_token_of_a_put_many_covers_all_its_shards(cluster: ProcessCluster) -> None:
+    """A SESSION read of all keys through the next node sees the rows."""
+    cluster.wait_ready()
+    keys = [f"{shard}/many/{number}" for number in range(25) for shard in "xnha"]
+    for number, place in cluster.nodes.items():
+        rows = [pb.PutRow(key_text=key, value_text=f"{key} {number}") for key in keys]
+        with Node(place.address) as writer, Node(cluster.nodes[number % 3 + 1].address) as reader:
+            token = writer.cache.PutMany(pb.PutManyRequest(rows=rows), timeout=10).header.token
+            request = pb.GetManyRequest(
+                keys_text=keys, get={"level": "LEVEL_SESSION"}, token=token, text=True
+            )
+            got = reader.cache.GetMany(request, timeout=10)
+
+        assert [entry.start for entry in token.entries] == [f"default\0{cut}".encode() for cut in ("", *CUTS)]
+        assert got.header.level == types_pb2.LEVEL_SESSION
+        assert [result.value_text for result in got.results] == [row.value_text for row in rows]
+
+
+def test_rows_are_applied_once_while_their_leader_dies(cluster: ProcessCluster) -> None:
+    """A row that was applied twice would fail its condition. gRPC sends and repeats calls at all nodes."""
+    cluster.wait_ready()
+    leader, session = cluster.leader(), os.urandom(16)
+    config = json.dumps({**RETRIES, "loadBalancingConfig": [{"round_robin": {}}]})
+    options = [("grpc.service_config", config), ("grpc.use_local_subchannel_pool", 1)]
+    with grpc.insecure_channel(f"ipv4:{cluster.endpoints}", options=options) as channel:
+        stub = cache_pb2_grpc.CacheStub(channel)
+        until = stub.Get(pb.GetRequest(key=text_key("a")), timeout=10).header.stamp_ms + 60_000
+        calls = []
+        for first in range(1, 1200, 40):
+            rows = [
+                pb.PutRow(key_text=f"{'ahnx'[row % 4]}/once/{row}", put={"if_absent": True})
+                for row in range(first, first + 40)
+            ]
+            oldest = next((1 + 40 * at for at, call in enumerate(calls) if not call.done()), first)
+            name = pb.RequestId(session=session, sequence=first, not_after_ms=until, answered_below=oldest)
+            calls.append(stub.PutMany.future(pb.PutManyRequest(rows=rows, request_id=name), timeout=30))
+            if len(calls) == 20:
+                calls[0].result()
+                leader.signal(signal.SIGKILL)
+        results = [result for call in calls for result in call.result().results]
+    leader.reap()
+    cluster.start()
+
+    assert [result.error.message for result in results if not result.revision or result.error.reason] == []
+    assert [result.sequence for result in results] == list(range(1, 1201))
+
+
 def test_a_node_without_replicas_forwards_calls_during_a_split(tmp_path: Path) -> None:
     """Calls through a node that has just joined reach the shard before, during and after the split."""
     with running(tmp_path) as cluster:

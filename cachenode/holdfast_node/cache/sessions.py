@@ -60,6 +60,11 @@ def not_kept(revision: int) -> OpResult:
     )
 
 
+def is_below_mark(reason: int, message: str) -> bool:
+    """Whether a write was refused for the session's mark. In all releases only the message shows that."""
+    return reason == Reason.SEQUENCE_REUSED and " is below " in message
+
+
 class Session:
     """The records and the mark of one session."""
 

@@ -35,6 +35,7 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
 from holdfast_node.cache.op import INT64_MAX, Op
+from holdfast_node.cache.sessions import is_below_mark
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
@@ -149,7 +150,7 @@ class Gateway:
 
     def _attempt(self, request: Request) -> None:
         """Adds the request to the batch for the node that should answer it. Raises the final error."""
-        context, (namespace, operation, session, token) = self._context, request.asked
+        context, (namespace, operation, session, token, answered_below, _) = self._context, request.asked
         caller = request.call.caller
         self._executor.check(caller, namespace, request.op)
         shard = self._locate(request)
@@ -185,6 +186,8 @@ class Gateway:
             self._collected.append(batch)
         batch.requests[op.sequence] = request
         batch.size_bytes += len(request.data)
+        if answered_below:
+            batch.answered_below = max(batch.answered_below, answered_below)
         request.batch = batch
 
     def _locate(self, request: Request) -> Shard | None:
@@ -309,9 +312,10 @@ class Gateway:
             return None
         if batch.address != LOCAL and request.op.level and not unsent.has_room:
             return unsent.refusal()
-        holder = object()
-        unsent.hold(holder, size_bytes, self._context.now())
-        request.call.on_end(lambda: unsent.release(holder))
+        if not request.asked.is_row:
+            holder = object()
+            unsent.hold(holder, size_bytes, self._context.now())
+            request.call.on_end(lambda: unsent.release(holder))
         return None
 
     def on_lost(self, batch: RequestBatch, why: str) -> None:
@@ -398,9 +402,10 @@ class Gateway:
 
     def _give_up(self, request: Request) -> None:
         failure = self._attempts_of(request).error()
-        if request.asked.session and failure.reason is Reason.TOO_LATE:
+        has_no_record = failure.reason is Reason.TOO_LATE or is_below_mark(failure.reason, failure.message)
+        if request.asked.session and has_no_record:
             message = f"{failure.message}; an earlier attempt under this request id may have taken effect"
-            failure = error(failure.reason, message, outcome=Outcome.UNKNOWN)
+            failure = error(failure.reason, message, outcome=Outcome.UNKNOWN, field=failure.field)
         self.cancel(request)
         request.attempts = None
         request.done(failure)

@@ -23,12 +23,16 @@ class Asked(NamedTuple):
         operation: without sequence and not_after_ms, unless the caller has sent a request id.
         session: of that request id; empty: there is none.
         token: of a SESSION read, serialized.
+        answered_below: of the request id.
+        is_row: it is one of many in its call, whose handler counts the memory of the results.
     """
 
     namespace: str
     operation: pb.Operation
     session: bytes = b""
     token: bytes = b""
+    answered_below: int = 0
+    is_row: bool = False
 
 
 class Answered(NamedTuple):

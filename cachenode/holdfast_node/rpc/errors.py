@@ -80,16 +80,16 @@ def unimplemented(path: str) -> StatusError:
 
 def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
     """The full error as trailing metadata, with as many map entries as fit."""
-    detail = AnyMessage(type_url=ERROR_TYPE_URL, value=_fitting(problem, DETAIL_BYTES_MAX))
+    detail = AnyMessage(type_url=ERROR_TYPE_URL, value=fitting(problem, DETAIL_BYTES_MAX))
     details = private.RpcStatus(code=code, message=message, details=[detail])
     return (
-        (ERROR_KEY, _fitting(problem, ERROR_BYTES_MAX)),
+        (ERROR_KEY, fitting(problem, ERROR_BYTES_MAX)),
         (DETAILS_KEY, details.SerializeToString()),
         *([(RETRY_KEY, str(problem.retry_after_ms))] if problem.retry_after_ms else ()),
     )
 
 
-def _fitting(problem: HoldfastError, bytes_max: int) -> bytes:
+def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
     """The encoded error, with as many map entries as fit."""
     message = messages.error_message(problem)
     message.message = _cut(message.message)

@@ -17,7 +17,19 @@ from holdfast_node.access.rights import Grants
 from holdfast_node.access.table import ALL
 from holdfast_node.requests.caller import Caller
 
-_ON_KEYS: Final = ("Stream", "Get", "Put", "Delete", "CompareAndSet", "Increment", "Touch", "Scan", "Txn")
+_ON_KEYS: Final = (
+    "Stream",
+    "Get",
+    "Put",
+    "Delete",
+    "CompareAndSet",
+    "Increment",
+    "Touch",
+    "Scan",
+    "Txn",
+    "GetMany",
+    "PutMany",
+)
 _ON_DEVICES: Final = ("Update", "Get", "List", "Sync", "Watch", "Delete", "GetSchema", "SetSchema")
 DATA: Final = frozenset(
     ("Watch/Watch", *(f"Cache/{name}" for name in _ON_KEYS), *(f"Devices/{name}" for name in _ON_DEVICES))

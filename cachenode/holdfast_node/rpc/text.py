@@ -53,6 +53,9 @@ def add_text(response: Any, *, keys_only: bool = False) -> None:
         case pb.TxnResponse():
             for result in response.result.results:
                 writer.fill(result)
+        case pb.GetManyResponse():
+            for result in response.results:
+                writer.fill(result)
         case _:
             writer.fill(response)
 

@@ -1193,6 +1193,7 @@ class RequestId(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     NOT_AFTER_MS_FIELD_NUMBER: _builtins.int
+    ANSWERED_BELOW_FIELD_NUMBER: _builtins.int
     session: _builtins.bytes
     """16 random bytes, chosen by the caller; usually one value for each running program. Required."""
     sequence: _builtins.int
@@ -1203,16 +1204,23 @@ class RequestId(_message.Message):
     After it has passed, a retry is answered TOO_LATE with outcome UNKNOWN, because an earlier attempt may have
     taken effect.
     """
+    answered_below: _builtins.int
+    """The lowest sequence of the session that the caller still waits for or may retry, at any node; at most
+    `sequence`. The shard drops its records of lower ones. A late duplicate of those is never applied: it is answered
+    SEQUENCE_REUSED with outcome UNKNOWN. This field may differ between retries. Absent: each record is kept until
+    its not_after_ms, and a shard with about 350 000 of them refuses writes with BUSY.
+    """
     def __init__(
         self,
         *,
         session: _builtins.bytes = ...,
         sequence: _builtins.int = ...,
         not_after_ms: _builtins.int = ...,
+        answered_below: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["not_after_ms", b"not_after_ms", "sequence", b"sequence", "session", b"session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "not_after_ms", b"not_after_ms", "sequence", b"sequence", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1404,6 +1412,201 @@ class PutResponse(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__previous_text) -> _WhichOneofReturnType__previous_text | None: ...
 
 Global___PutResponse: _TypeAlias = PutResponse  # noqa: Y015
+
+@_typing.final
+class GetManyRequest(_message.Message):
+    """The keys are not read at one moment: use Txn for that."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    KEYS_TEXT_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Absent: "default"."""
+    text: _builtins.bool
+    """Also return the values as text. Default: false."""
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """1..1000 keys. A key may occur several times."""
+
+    @_builtins.property
+    def keys_text(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Instead of keys, for people."""
+
+    @_builtins.property
+    def get(self) -> Global___Get:
+        """How fresh, for all keys."""
+
+    @_builtins.property
+    def token(self) -> _types_pb2.Token:
+        """As GetRequest.token."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        keys_text: _abc.Iterable[_builtins.str] | None = ...,
+        get: Global___Get | None = ...,
+        token: _types_pb2.Token | None = ...,
+        text: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["get", b"get", "token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["get", b"get", "keys", b"keys", "keys_text", b"keys_text", "namespace", b"namespace", "text", b"text", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetManyRequest: _TypeAlias = GetManyRequest  # noqa: Y015
+
+@_typing.final
+class GetManyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    RESULTS_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    failed: _builtins.int
+    """How many results have an error."""
+    @_builtins.property
+    def header(self) -> Global___Header:
+        """Covers all rows that have succeeded: one token for their shards, the weakest level, the greatest age and the
+        earliest stamp. `node` is the node that was called, and `applied_index` is absent.
+        """
+
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]:
+        """One for each key, in the same order, without sequences. The results have at most 2 MiB, of which each takes about
+        100 bytes besides its value. From the first one that does not fit they have the error TOO_MANY_KEYS: ask again.
+        """
+
+    def __init__(
+        self,
+        *,
+        header: Global___Header | None = ...,
+        results: _abc.Iterable[Global___Result] | None = ...,
+        failed: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed", b"failed", "header", b"header", "results", b"results"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetManyResponse: _TypeAlias = GetManyResponse  # noqa: Y015
+
+@_typing.final
+class PutManyRequest(_message.Message):
+    """The rows take effect in any order, and some may fail while others succeed: use Txn for all or none."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Absent: "default"."""
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___PutRow]:
+        """1..1000 rows with different keys. The request has at most 4 MiB."""
+
+    @_builtins.property
+    def request_id(self) -> Global___RequestId:
+        """Makes the call safe to retry. Row i, counted from 0, has the sequence `sequence` + i, so the call uses as many
+        sequences as it has rows. A row may also be retried as a Put with its sequence.
+        """
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        rows: _abc.Iterable[Global___PutRow] | None = ...,
+        request_id: Global___RequestId | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "request_id", b"request_id", "rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutManyRequest: _TypeAlias = PutManyRequest  # noqa: Y015
+
+@_typing.final
+class PutRow(_message.Message):
+    """One put of a PutManyRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    KEY_TEXT_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    VALUE_TEXT_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
+    key_text: _builtins.str
+    value_text: _builtins.str
+    """Instead of put.value, for people."""
+    @_builtins.property
+    def put(self) -> Global___Put:
+        """Without return_previous."""
+
+    def __init__(
+        self,
+        *,
+        key: _builtins.bytes = ...,
+        key_text: _builtins.str = ...,
+        put: Global___Put | None = ...,
+        value_text: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "name", b"name", "put", b"put", "value_text", b"value_text"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "name", b"name", "put", b"put", "value_text", b"value_text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__value_text: _TypeAlias = _typing.Literal["value_text"]  # noqa: Y015
+    _WhichOneofArgType__value_text: _TypeAlias = _typing.Literal["_value_text", b"_value_text"]  # noqa: Y015
+    _WhichOneofReturnType_name: _TypeAlias = _typing.Literal["key", "key_text"]  # noqa: Y015
+    _WhichOneofArgType_name: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value_text) -> _WhichOneofReturnType__value_text | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_name) -> _WhichOneofReturnType_name | None: ...
+
+Global___PutRow: _TypeAlias = PutRow  # noqa: Y015
+
+@_typing.final
+class PutManyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    RESULTS_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    failed: _builtins.int
+    """How many results have an error."""
+    @_builtins.property
+    def header(self) -> Global___Header:
+        """As GetManyResponse.header."""
+
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]:
+        """One for each row, in the same order: a revision, or an error with its outcome. Sequences only with a request id."""
+
+    def __init__(
+        self,
+        *,
+        header: Global___Header | None = ...,
+        results: _abc.Iterable[Global___Result] | None = ...,
+        failed: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed", b"failed", "header", b"header", "results", b"results"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutManyResponse: _TypeAlias = PutManyResponse  # noqa: Y015
 
 @_typing.final
 class DeleteRequest(_message.Message):

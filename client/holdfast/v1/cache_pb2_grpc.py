@@ -82,6 +82,16 @@ class CacheStub:
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.TxnRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cache__pb2.TxnResponse.FromString,
                 _registered_method=True)
+        self.GetMany = channel.unary_unary(
+                '/holdfast.v1.Cache/GetMany',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.GetManyRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.GetManyResponse.FromString,
+                _registered_method=True)
+        self.PutMany = channel.unary_unary(
+                '/holdfast.v1.Cache/PutMany',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.PutManyRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.PutManyResponse.FromString,
+                _registered_method=True)
         self.History = channel.unary_unary(
                 '/holdfast.v1.Cache/History',
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.HistoryRequest.SerializeToString,
@@ -156,6 +166,21 @@ class CacheServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetMany(self, request, context):
+        """Up to 1000 independent gets or puts, called rows, in any shards of one namespace. The call is OK if at least
+        one row has succeeded or has failed its condition: check `failed`. Otherwise the call has the error of one row,
+        with an outcome that covers all. Older nodes answer UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PutMany(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def History(self, request, context):
         """The changes of a key that its shard's change history still has.
         """
@@ -210,6 +235,16 @@ def add_CacheServicer_to_server(servicer, server):
                     servicer.Txn,
                     request_deserializer=holdfast_dot_v1_dot_cache__pb2.TxnRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cache__pb2.TxnResponse.SerializeToString,
+            ),
+            'GetMany': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetMany,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.GetManyRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.GetManyResponse.SerializeToString,
+            ),
+            'PutMany': grpc.unary_unary_rpc_method_handler(
+                    servicer.PutMany,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.PutManyRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.PutManyResponse.SerializeToString,
             ),
             'History': grpc.unary_unary_rpc_method_handler(
                     servicer.History,
@@ -463,6 +498,60 @@ class Cache:
             '/holdfast.v1.Cache/Txn',
             holdfast_dot_v1_dot_cache__pb2.TxnRequest.SerializeToString,
             holdfast_dot_v1_dot_cache__pb2.TxnResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetMany(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Cache/GetMany',
+            holdfast_dot_v1_dot_cache__pb2.GetManyRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.GetManyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PutMany(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Cache/PutMany',
+            holdfast_dot_v1_dot_cache__pb2.PutManyRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.PutManyResponse.FromString,
             options,
             channel_credentials,
             insecure,

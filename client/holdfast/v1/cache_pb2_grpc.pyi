@@ -54,6 +54,12 @@ class CacheStub:
     Touch: _grpc.UnaryUnaryMultiCallable[_cache_pb2.TouchRequest, _cache_pb2.TouchResponse]
     Scan: _grpc.UnaryUnaryMultiCallable[_cache_pb2.ScanRequest, _cache_pb2.ScanResponse]
     Txn: _grpc.UnaryUnaryMultiCallable[_cache_pb2.TxnRequest, _cache_pb2.TxnResponse]
+    GetMany: _grpc.UnaryUnaryMultiCallable[_cache_pb2.GetManyRequest, _cache_pb2.GetManyResponse]
+    """Up to 1000 independent gets or puts, called rows, in any shards of one namespace. The call is OK if at least
+    one row has succeeded or has failed its condition: check `failed`. Otherwise the call has the error of one row,
+    with an outcome that covers all. Older nodes answer UNIMPLEMENTED.
+    """
+    PutMany: _grpc.UnaryUnaryMultiCallable[_cache_pb2.PutManyRequest, _cache_pb2.PutManyResponse]
     History: _grpc.UnaryUnaryMultiCallable[_cache_pb2.HistoryRequest, _cache_pb2.HistoryResponse]
     """The changes of a key that its shard's change history still has."""
 
@@ -83,6 +89,12 @@ class CacheAsyncStub(CacheStub):
     Touch: _aio.UnaryUnaryMultiCallable[_cache_pb2.TouchRequest, _cache_pb2.TouchResponse]  # type: ignore[assignment]
     Scan: _aio.UnaryUnaryMultiCallable[_cache_pb2.ScanRequest, _cache_pb2.ScanResponse]  # type: ignore[assignment]
     Txn: _aio.UnaryUnaryMultiCallable[_cache_pb2.TxnRequest, _cache_pb2.TxnResponse]  # type: ignore[assignment]
+    GetMany: _aio.UnaryUnaryMultiCallable[_cache_pb2.GetManyRequest, _cache_pb2.GetManyResponse]  # type: ignore[assignment]
+    """Up to 1000 independent gets or puts, called rows, in any shards of one namespace. The call is OK if at least
+    one row has succeeded or has failed its condition: check `failed`. Otherwise the call has the error of one row,
+    with an outcome that covers all. Older nodes answer UNIMPLEMENTED.
+    """
+    PutMany: _aio.UnaryUnaryMultiCallable[_cache_pb2.PutManyRequest, _cache_pb2.PutManyResponse]  # type: ignore[assignment]
     History: _aio.UnaryUnaryMultiCallable[_cache_pb2.HistoryRequest, _cache_pb2.HistoryResponse]  # type: ignore[assignment]
     """The changes of a key that its shard's change history still has."""
 
@@ -163,6 +175,24 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         request: _cache_pb2.TxnRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.TxnResponse, _abc.Awaitable[_cache_pb2.TxnResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetMany(
+        self,
+        request: _cache_pb2.GetManyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cache_pb2.GetManyResponse, _abc.Awaitable[_cache_pb2.GetManyResponse]]:
+        """Up to 1000 independent gets or puts, called rows, in any shards of one namespace. The call is OK if at least
+        one row has succeeded or has failed its condition: check `failed`. Otherwise the call has the error of one row,
+        with an outcome that covers all. Older nodes answer UNIMPLEMENTED.
+        """
+
+    @_abc_1.abstractmethod
+    def PutMany(
+        self,
+        request: _cache_pb2.PutManyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cache_pb2.PutManyResponse, _abc.Awaitable[_cache_pb2.PutManyResponse]]: ...
 
     @_abc_1.abstractmethod
     def History(

@@ -133,7 +133,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     REASON_WRONG_TYPE: _Reason.ValueType  # 18
     """The stored value does not fit the operation, such as Increment on a value that is not a number."""
     REASON_TOO_MANY_KEYS: _Reason.ValueType  # 19
-    """The range has too many keys for one step. Use `paged`."""
+    """The range has too many keys for one step: use `paged`. Or the response of a GetMany has no room for this key."""
     REASON_COMPACTED: _Reason.ValueType  # 20
     """The watch needs events that are no longer stored."""
     REASON_INTERNAL: _Reason.ValueType  # 21
@@ -194,7 +194,7 @@ REASON_BAD_TOKEN: Reason.ValueType  # 17
 REASON_WRONG_TYPE: Reason.ValueType  # 18
 """The stored value does not fit the operation, such as Increment on a value that is not a number."""
 REASON_TOO_MANY_KEYS: Reason.ValueType  # 19
-"""The range has too many keys for one step. Use `paged`."""
+"""The range has too many keys for one step: use `paged`. Or the response of a GetMany has no room for this key."""
 REASON_COMPACTED: Reason.ValueType  # 20
 """The watch needs events that are no longer stored."""
 REASON_INTERNAL: Reason.ValueType  # 21

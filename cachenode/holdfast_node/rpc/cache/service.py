@@ -1,7 +1,7 @@
 """The service holdfast.v1.Cache: one stream for SDK clients, and a unary method for each operation.
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
-another one, and this module builds the response.
+another one, and this module builds the response. many.py runs the rows of GetMany and PutMany.
 """
 
 from __future__ import annotations
@@ -10,10 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext
@@ -21,7 +22,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Method, QuickHandler, methods_of
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.cache import unary
+from holdfast_node.rpc.cache import many, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.rpc.text import add_text
@@ -49,12 +50,14 @@ class CacheService:
         # The results of one shard and batch come in a row, and share their header.
         self._last_answers: pb.Answers | None = None
         self._last_header = b""
+        self._rows = many.Runner(context, gateway, self._header)
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
         quick: dict[str, QuickHandler] = {
             name: partial(self._unary, shape) for name, shape in _SHAPES.items()
         }
+        quick |= {"GetMany": self._get_many, "PutMany": self._put_many}
         return methods_of(pb, "Cache", {"History": self._history.history, "Stream": self.stream}, quick)
 
     # ---- the stream -----------------------------------------------------------------
@@ -100,18 +103,22 @@ class CacheService:
     ) -> None:
         if isinstance(found, HoldfastError):
             problem = unary.as_given(found, request)
-            done(problem if shape in (_get, _scan) else _status_of_write(problem, asked, call))
+            if shape in (_get, _scan):
+                done(problem)
+            else:
+                may_repeat = bool(asked.session) or not unary.repeat_problem(asked.operation)
+                done(_status_of_write(problem, call, may_repeat=may_repeat))
             return
         answers, result = found
         response = shape(asked.operation, result)
         if getattr(request, "text", False):
             add_text(response, keys_only=asked.operation.scan.keys_only)
-        if answers is not self._last_answers:
-            self._last_answers, self._last_header = answers, self._header(answers)
-        done(self._last_header + response.SerializeToString())
+        done(self._header(answers) + response.SerializeToString())
 
     def _header(self, answers: pb.Answers) -> bytes:
         """The field `header`, which is the first of every response."""
+        if answers is self._last_answers:
+            return self._last_header
         context, response = self._context, pb.GetResponse()
         header = response.header
         header.node, header.level, header.applied_index = answers.node, answers.level, answers.applied_index
@@ -121,16 +128,78 @@ class CacheService:
         token = header.token
         token.cluster_id, token.incarnation = context.cluster_id, context.incarnation
         token.entries.append(answers.token)
-        return response.SerializeToString()
+        self._last_answers, self._last_header = answers, response.SerializeToString()
+        return self._last_header
+
+    # ---- GetMany and PutMany ------------------------------------------------------------
+
+    def _get_many(self, request: pb.GetManyRequest, call: Call, done: Done) -> None:
+        def answer(found: list[many.Found]) -> bytes | Exception:
+            if problem := _failure_of(found):
+                return problem
+            response = self._rows.fill(pb.GetManyResponse(), found)
+            if request.text:
+                add_text(response)
+            return self._counted(response.SerializeToString(), call)
+
+        self._rows.start(unary.rows_of_get(request), call, answer, done)
+
+    def _put_many(self, request: pb.PutManyRequest, call: Call, done: Done) -> None:
+        def status_of(problem: HoldfastError) -> StatusError:
+            return _status_of_write(problem, call, may_repeat=not unary.repeat_problem_of_rows(request))
+
+        def answer(found: list[many.Found]) -> bytes | Exception:
+            for at, row in enumerate(found):
+                if isinstance(row, HoldfastError):
+                    found[at] = unary.as_given(unary.as_given(row, request.rows[at]), request)
+            if problem := _failure_of(found):
+                return status_of(problem)
+            found = [_of_all_attempts(row, call) if isinstance(row, HoldfastError) else row for row in found]
+            response = self._rows.fill(pb.PutManyResponse(), found, request.request_id.sequence)
+            return self._counted(response.SerializeToString(), call)
+
+        rows = unary.rows_of_put(request)
+        if call.is_repeated and (refusal := unary.repeat_problem_of_rows(request)):
+            raise refusal
+        try:
+            self._rows.start(rows, call, answer, done)
+        except HoldfastError as problem:
+            done(status_of(problem))
+
+    def _counted(self, response: bytes, call: Call) -> bytes:
+        """Counts the memory of a large response until it has left."""
+        if len(response) > limits.UNARY_FREE_BYTES:
+            unsent = self._context.unsent
+            unsent.hold(call, len(response), self._context.now())
+            call.on_end(partial(unsent.release, call))
+        return response
 
 
-def _status_of_write(problem: HoldfastError, asked: Asked, call: Call) -> StatusError:
-    """Allows for the attempts that a gRPC client makes by itself."""
+def _failure_of(found: list[many.Found]) -> HoldfastError | None:
+    """The error of a call in which no row has an answer: that of the row with the most doubtful outcome."""
+    rows = [row for row in found if isinstance(row, HoldfastError) and row.reason != Reason.CONDITION_FAILED]
+    if len(rows) < len(found):
+        return None
+    worst = max(rows, key=lambda row: (row.outcome is Outcome.UNKNOWN, row.reason not in _SURE))
+    return error(
+        worst.reason,
+        f"no row has succeeded; row {rows.index(worst)}: {worst.message}",
+        outcome=worst.outcome,
+        field=worst.field,
+        retry_after_ms=worst.retry_after_ms,
+    )
+
+
+def _of_all_attempts(problem: HoldfastError, call: Call) -> HoldfastError:
+    """The error of a write, with an outcome that covers the earlier attempts of a gRPC client."""
+    return problem.under(Outcome.UNKNOWN) if call.is_repeated and problem.reason not in _SURE else problem
+
+
+def _status_of_write(problem: HoldfastError, call: Call, *, may_repeat: bool) -> StatusError:
+    """may_repeat: the node would accept the call if the gRPC client repeated it by itself."""
     code = errors.code_of(problem)
-    if call.is_repeated and problem.reason not in _SURE:
-        problem = problem.under(Outcome.UNKNOWN)
-    status = errors.status_of(problem, code)
-    if code is Code.UNAVAILABLE and not asked.session and unary.repeat_problem(asked.operation):
+    status = errors.status_of(_of_all_attempts(problem, call), code)
+    if code is Code.UNAVAILABLE and not may_repeat:
         status.trailers += NO_REPEAT
     return status
 

@@ -10,7 +10,8 @@ Pure: no clock, network, files. Raises nothing but HoldfastError.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -50,19 +51,29 @@ def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
     if not request.HasField("request_id"):
         return Asked(namespace, operation)
     name: pb.RequestId = request.request_id
+    _check_name(name)
+    operation.sequence, operation.not_after_ms = name.sequence, name.not_after_ms
+    return Asked(namespace, operation, name.session, answered_below=name.answered_below)
+
+
+def _check_name(name: pb.RequestId, rows: int = 1) -> None:
     if len(name.session) != limits.SESSION_ID_BYTES:
         found = len(name.session)
         raise messages.invalid(
             "request_id.session", f"must be {limits.SESSION_ID_BYTES} bytes, these are {found}"
         )
-    if not 1 <= name.sequence <= limits.SEQUENCE_MAX:
+    if not 1 <= name.sequence <= limits.SEQUENCE_MAX - (rows - 1):
         raise messages.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
     if not 1 <= name.not_after_ms < 2**63:
         raise messages.invalid(
             "request_id.not_after_ms", "is required: header.stamp_ms of an earlier answer, plus your patience"
         )
-    operation.sequence, operation.not_after_ms = name.sequence, name.not_after_ms
-    return Asked(namespace, operation, name.session)
+    if name.answered_below > name.sequence:
+        raise messages.invalid(
+            "request_id.answered_below",
+            f"is {name.answered_below}, but this write with sequence {name.sequence} has no answer yet:"
+            " send the lowest sequence that you wait for",
+        )
 
 
 def _fill_value(part: Any, request: Any, field: str) -> None:
@@ -226,6 +237,99 @@ def _too_large(operation: pb.Operation) -> HoldfastError:
     return messages.invalid(field, f"may have {most} bytes, this one has {size}")
 
 
+class Rows(NamedTuple):
+    """What a GetMany or PutMany asks for.
+
+    Attributes:
+        size_bytes: of the request.
+        asked: of the row with this number. Raises HoldfastError.
+    """
+
+    namespace: str
+    total: int
+    size_bytes: int
+    is_read: bool
+    asked: Callable[[int], Asked]
+
+
+def rows_of_get(request: pb.GetManyRequest) -> Rows:
+    """Raises HoldfastError for what is wrong with the call as a whole."""
+    if request.keys and request.keys_text:
+        raise messages.invalid("keys_text", "excludes keys")
+    total, namespace = len(request.keys or request.keys_text), request.namespace or DEFAULT_NAMESPACE
+    size_bytes = _checked_size(request, "keys_text" if request.keys_text else "keys", total)
+    get = pb.Get()
+    get.CopyFrom(request.get)
+    token = _session_token(get, request.token)
+
+    def row(at: int) -> Asked:
+        key = request.keys[at] if request.keys else request.keys_text[at].encode()
+        return _checked_row(Asked(namespace, pb.Operation(key=key, get=get), token=token, is_row=True))
+
+    return Rows(namespace, total, size_bytes, True, row)
+
+
+def rows_of_put(request: pb.PutManyRequest) -> Rows:
+    """Raises HoldfastError for what is wrong with the call as a whole."""
+    total, namespace = len(request.rows), request.namespace or DEFAULT_NAMESPACE
+    size_bytes = _checked_size(request, "rows", total)
+    if request.HasField("request_id"):
+        _check_name(request.request_id, total)
+    # Each row is retried by itself, so two puts of one key could take effect in either order.
+    first_with: dict[bytes, int] = {}
+    for at, row in enumerate(request.rows):
+        key = row.key or row.key_text.encode()
+        if key and first_with.setdefault(key, at) != at:
+            message = (
+                f"is also the key of rows[{first_with[key]}]; rows have no order: send only the last value"
+            )
+            raise messages.invalid(f"rows[{at}].key", message)
+    return Rows(namespace, total, size_bytes, False, partial(_put_row, namespace, request))
+
+
+def _checked_size(request: Any, field: str, total: int) -> int:
+    if not 1 <= total <= limits.MANY_ROWS_MAX:
+        raise messages.invalid(field, f"must have 1 to {limits.MANY_ROWS_MAX} items, these are {total}")
+    size_bytes: int = request.ByteSize()
+    if size_bytes > limits.MANY_REQUEST_BYTES_MAX:
+        message = (
+            f"may have {limits.MANY_REQUEST_BYTES_MAX} bytes, these are {size_bytes}: make several calls"
+        )
+        raise messages.invalid(field, message)
+    return size_bytes
+
+
+def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
+    row, name = request.rows[at], request.request_id
+    if row.put.return_previous:
+        raise messages.invalid("put.return_previous", "is not possible in a row: call Put")
+    operation = pb.Operation(key=row.key or row.key_text.encode(), put=row.put)
+    _fill_value(operation.put, row, "put")
+    if name.session:
+        operation.sequence, operation.not_after_ms = name.sequence + at, name.not_after_ms
+    return _checked_row(
+        Asked(namespace, operation, name.session, answered_below=name.answered_below, is_row=True)
+    )
+
+
+def _checked_row(row: Asked) -> Asked:
+    if row.operation.ByteSize() > limits.OPERATION_BYTES_MAX:
+        raise _too_large(row.operation)
+    return row
+
+
+def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:
+    """As `repeat_problem`. None also if the call has a request id."""
+    if request.HasField("request_id"):
+        return None
+    row = next((row for row in request.rows if _has_condition(row.put)), None)
+    return None if row is None else repeat_problem(pb.Operation(put=row.put))
+
+
+def _has_condition(put: pb.Put) -> bool:
+    return put.HasField("if_revision") or put.if_absent or put.if_present
+
+
 def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
     """Why a write without a request id may not be taken when a gRPC client repeats it by itself.
 
@@ -236,8 +340,8 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
     if kind in {"get", "scan", "touch"}:
         return None
     if kind in {"put", "delete"}:
-        asks = part.HasField("if_revision") or part.return_previous
-        if not (asks or (kind == "put" and (part.if_absent or part.if_present))):
+        has_condition = _has_condition(part) if kind == "put" else part.HasField("if_revision")
+        if not (has_condition or part.return_previous):
             return None
     why = f"the gRPC client repeats this {kind} by itself, and an earlier attempt may have taken effect"
     return messages.invalid("request_id", f"is needed: {why}").under(Outcome.UNKNOWN)

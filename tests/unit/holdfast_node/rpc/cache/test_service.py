@@ -20,6 +20,7 @@ from holdfast.v1 import placement_pb2 as placement
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node import limits
+from holdfast_node.cache import sessions
 from holdfast_node.node.forwarder import FORWARDED_KEY
 from holdfast_node.requests.call import Call, StatusError
 
@@ -260,6 +261,77 @@ def test_a_write_under_a_request_id_takes_effect_once(tmp_path: Path) -> None:
         assert (late.reason, late.outcome) == (Reason.TOO_LATE, Outcome.UNKNOWN)
 
     on_node(tmp_path, scenario)
+
+
+def test_a_duplicate_of_an_answered_write_is_neither_applied_nor_reported_as_refused(tmp_path: Path) -> None:
+    """The shard has dropped its record. The write at the mark still gets its first result."""
+
+    async def scenario(stub: Any) -> None:
+        until = (await stub.Get(pb.GetRequest(key=KEY))).header.stamp_ms + 60_000
+
+        def increment(sequence: int, answered_below: int = 0) -> Any:
+            name = pb.RequestId(
+                session=bytes(16), sequence=sequence, not_after_ms=until, answered_below=answered_below
+            )
+            return stub.Increment(pb.IncrementRequest(key=KEY, increment={"by": 1}, request_id=name))
+
+        for sequence, answered_below in ((1, 0), (2, 1), (3, 2)):
+            await increment(sequence, answered_below)
+        _, late = await refusal(increment(1))
+
+        assert (late.reason, late.outcome) == (Reason.SEQUENCE_REUSED, Outcome.UNKNOWN)
+        assert (await increment(2, 2)).number == 2
+        assert (await increment(4)).number == 4
+
+    on_node(tmp_path, scenario)
+
+
+def test_a_caller_that_reports_its_answers_never_fills_the_table_of_repeats(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One that does not is refused BUSY."""
+    monkeypatch.setattr(sessions, "REPEAT_TABLE_BYTES_MAX", 20 * limits.REPEAT_RECORD_BYTES)
+
+    async def scenario(stub: Any) -> None:
+        until = (await stub.Get(pb.GetRequest(key=KEY))).header.stamp_ms + 60_000
+
+        async def count(sequences: range, *, reports: bool) -> None:
+            for sequence in sequences:
+                name = pb.RequestId(session=bytes(16), sequence=sequence, not_after_ms=until)
+                name.answered_below = sequence if reports else 0
+                await stub.Increment(pb.IncrementRequest(key=KEY, request_id=name))
+
+        await count(range(1, 30), reports=True)
+        assert (await refusal(count(range(30, 60), reports=False)))[1].reason == Reason.BUSY
+        await count(range(60, 61), reports=True)
+
+    on_node(tmp_path, scenario)
+
+
+def test_a_repeated_put_many_gets_the_first_results(tmp_path: Path) -> None:
+    """So does a row that is repeated as a Put. A call in which all conditions fail is still OK."""
+
+    async def scenario(stub: Any) -> None:
+        until = (await stub.Get(pb.GetRequest(key=KEY))).header.stamp_ms + 60_000
+        name = pb.RequestId(session=bytes(16), sequence=7, not_after_ms=until)
+        rows = [pb.PutRow(key_text=key, value_text=key, put={"if_absent": True}) for key in ("a", "z", "y")]
+        first = await stub.PutMany(pb.PutManyRequest(rows=rows, request_id=name))
+        second = await stub.PutMany(pb.PutManyRequest(rows=rows, request_id=name))
+        name.sequence = 9
+        alone = await stub.Put(
+            pb.PutRequest(key={"key": b"y"}, value_text="y", put=rows[2].put, request_id=name)
+        )
+        unnamed = await stub.PutMany(pb.PutManyRequest(rows=rows))
+        got = await stub.GetMany(pb.GetManyRequest(keys_text=["y", "none", "a", "y"], text=True))
+
+        assert [result.error.reason for result in first.results] == [0, Reason.CONDITION_FAILED, 0]
+        assert second.results == first.results
+        assert alone.revision == first.results[2].revision
+        assert [result.error.revision for result in unnamed.results] == [r.revision for r in first.results]
+        assert [result.value_text for result in got.results] == ["y", "", "a", "y"]
+        assert (got.failed, got.results[1].HasField("value"), got.header.level) == (0, False, 1)
+
+    on_node(tmp_path, scenario, namespaces=[{"name": "default", "splits": ["m"]}])
 
 
 def test_a_repeat_by_the_grpc_client_needs_a_request_id(tmp_path: Path) -> None:

@@ -1,0 +1,241 @@
+"""Passes the rows of a unary GetMany or PutMany to the gateway, and collects what becomes of each.
+
+A row is an operation like that of a Get or Put. So it shares batches with other calls, has its rights checked
+and keeps its identity through retries. Older nodes serve it too.
+
+Invariants:
+- The node admits all rows of a call or none. They count as in flight while they wait here, and so does the
+  memory of their results.
+- The rows of all calls together take about PASS_S of one pass of the event loop.
+- A GetMany keeps at most MANY_RESULTS_BYTES_MAX. Rows are left out from the end, in whichever order the
+  results arrive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.network.pacer import Pacer
+from holdfast_node.requests import admission
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.methods import Done
+from holdfast_node.requests.request import Answered, Request
+from holdfast_node.rpc import errors
+from holdfast_node.rpc.cache.unary import Rows
+
+PASS_S: Final = 0.005
+STEP_ROWS: Final = 64
+"""After this many rows, the next call has its turn."""
+WAVE_ROWS_MIN: Final = 16
+WAVE_ROWS_MAX: Final = 256
+"""Gets start in waves of about as many rows as the response still has room for, judged by the earlier ones.
+
+A get cannot be recalled. Without waves, another node would send 1000 large values for a response that holds
+one.
+"""
+WAVE_S_MAX: Final = 0.05
+"""After this long the next wave starts anyway, so that a silent shard does not hold up the others."""
+ROW_BYTES: Final = 512
+"""The counted memory of a row without its value, and the size to which its error is cut."""
+
+
+class Success(NamedTuple):
+    """Of one row. It is encoded: a parsed result would keep the whole response of its node in memory."""
+
+    header: bytes
+    result: bytes
+
+
+Found = Success | HoldfastError
+Answer = Callable[[list[Found]], bytes | Exception]
+"""Builds the response of a call, or its error."""
+
+_LEFT_OUT: Final = error(
+    Reason.TOO_MANY_KEYS, f"the response holds {limits.MANY_RESULTS_BYTES_MAX} bytes: ask for this key again"
+)
+_NOT_STARTED: Final = error(Reason.DEADLINE, "the deadline has passed before the row was started")
+
+
+class Runner:
+    """What the calls of a node share. header_of: encodes the field `header` of a response."""
+
+    def __init__(
+        self, context: NodeContext, gateway: Gateway, header_of: Callable[[pb.Answers], bytes]
+    ) -> None:
+        self.context = context
+        self.gateway = gateway
+        self.header_of = header_of
+        self.pacer = Pacer(PASS_S)
+
+    def start(self, rows: Rows, call: Call, answer: Answer, done: Done) -> None:
+        """Starts a call. Raises HoldfastError. `done` is called once, unless the call ends first."""
+        context = self.context
+        if context.gate.is_active:
+            call.caller.enter(rows.namespace)
+        size_bytes, timeout_ms = (
+            rows.size_bytes + rows.total * ROW_BYTES,
+            int(1000 * (call.deadline - call.began)),
+        )
+        if refusal := admission.refusal(context, size_bytes, rows.total, timeout_ms):
+            raise refusal
+        _Run(self, rows, call, answer, done).start(size_bytes)
+
+    def fill(self, response: Any, found: Sequence[Found], first_sequence: int = 0) -> Any:
+        """Fills a GetManyResponse or PutManyResponse. first_sequence: of the caller's request id, or 0."""
+        for at, row in enumerate(found):
+            result = response.results.add()
+            if isinstance(row, Success):
+                result.MergeFromString(row.result)
+            else:
+                result.error.MergeFromString(errors.fitting(row, ROW_BYTES))
+                result.revision = row.revision
+                response.failed += 1
+                self.context.traffic.failed(row.reason)
+            result.sequence = first_sequence and first_sequence + at
+        headers = {row.header for row in found if isinstance(row, Success)}
+        self._merge([pb.GetResponse.FromString(header).header for header in headers], response.header)
+        return response
+
+    def _merge(self, headers: list[pb.Header], merged: pb.Header) -> None:
+        context = self.context
+        merged.node = context.node
+        merged.stamp_ms = min((header.stamp_ms for header in headers), default=context.wall_ms())
+        if headers:
+            merged.level = max(header.level for header in headers)
+            if all(header.HasField("age_ms") for header in headers):
+                merged.age_ms = max(header.age_ms for header in headers)
+        entries = [entry for header in headers for entry in header.token.entries]
+        entries.sort(key=lambda entry: (entry.start, entry.index))
+        merged.token.cluster_id, merged.token.incarnation = context.cluster_id, context.incarnation
+        merged.token.entries.extend(
+            {entry.group: entry for entry in entries}.values()
+        )  # the highest index stays
+
+
+def _size_of(row: Found) -> int:
+    return len(row.header) + len(row.result) if isinstance(row, Success) else 0
+
+
+class _Run:
+    """One call, from its admission to its response."""
+
+    def __init__(self, runner: Runner, rows: Rows, call: Call, answer: Answer, done: Done) -> None:
+        self._runner = runner
+        self._traffic = runner.context.traffic
+        self._rows = rows
+        self._call = call
+        self._answer = answer
+        self._done = done
+        self._found: list[Found] = [_NOT_STARTED] * rows.total
+        self._under_way: dict[int, Request] = {}
+        self._next = 0  # the first row that has not been started
+        self._end = rows.total  # the first row that is left out
+        self._wave_end = WAVE_ROWS_MIN if rows.is_read else rows.total
+        self._own_bytes = self._results_bytes = 0  # both count as in flight
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_queued = self._is_closed = False
+
+    def start(self, size_bytes: int) -> None:
+        self._own_bytes = size_bytes
+        self._traffic.in_flight_bytes += size_bytes
+        self._traffic.in_flight_operations += self._rows.total
+        self._wake()
+        self._call.on_end(self._close)
+
+    def _close(self) -> None:
+        """Releases everything. Rows that were started may still take effect. Idempotent."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self._stop_timer()
+        for request in self._under_way.values():
+            self._runner.gateway.cancel(request)
+        self._under_way, self._found = {}, []
+        self._traffic.in_flight_operations -= self._rows.total - self._next
+        self._traffic.in_flight_bytes -= self._own_bytes + self._results_bytes
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    # ---- steps ----
+
+    def _wake(self) -> None:
+        self._stop_timer()
+        if not self._is_queued:
+            self._is_queued = True
+            self._runner.pacer.defer(self._step)
+
+    def _step(self) -> None:
+        self._is_queued = False
+        if self._is_closed:
+            return
+        try:
+            if self._next < self._end and self._runner.context.now() < self._call.deadline:
+                self._start_rows()
+                return
+            if self._under_way:
+                return
+            outcome = self._answer(self._found)
+        except Exception as defect:  # noqa: BLE001 - `done` logs it
+            outcome = defect
+        self._close()
+        self._done(outcome)
+
+    def _start_rows(self) -> None:
+        if self._next >= self._wave_end:
+            room = limits.MANY_RESULTS_BYTES_MAX - self._results_bytes
+            fitting = room * self._next // max(1, self._results_bytes)
+            self._wave_end = self._next + max(WAVE_ROWS_MIN, min(WAVE_ROWS_MAX, fitting))
+        stop = min(self._wave_end, self._end)
+        for at in range(self._next, min(stop, self._next + STEP_ROWS)):
+            self._next += 1
+            self._traffic.in_flight_operations -= 1  # the gateway counts it from here
+            try:
+                asked = self._rows.asked(at)
+                self._under_way[at] = self._runner.gateway.submit(asked, self._call, partial(self._take, at))
+            except HoldfastError as problem:
+                self._found[at] = problem.with_traceback(None)
+        if self._next < stop or not self._under_way:
+            self._wake()
+        elif self._next < self._end:
+            self._timer = asyncio.get_running_loop().call_later(WAVE_S_MAX, self._wake)
+
+    # ---- results ----
+
+    def _take(self, at: int, found: Answered | HoldfastError) -> None:
+        del self._under_way[at]
+        if isinstance(found, HoldfastError):
+            self._found[at] = found
+        else:
+            self._keep(at, Success(self._runner.header_of(found.answers), found.result.SerializeToString()))
+        if not self._under_way:
+            self._wake()
+
+    def _keep(self, at: int, row: Success) -> None:
+        size_bytes, is_read = _size_of(row), self._rows.is_read
+        if is_read and (refusal := admission.refusal(self._runner.context, size_bytes, 1, 0)):
+            self._found[at] = refusal
+            return
+        self._found[at] = row
+        self._count(size_bytes)
+        while is_read and self._results_bytes > limits.MANY_RESULTS_BYTES_MAX:
+            self._end -= 1
+            self._count(-_size_of(self._found[self._end]))
+            self._found[self._end] = _LEFT_OUT
+            if request := self._under_way.pop(self._end, None):
+                self._runner.gateway.cancel(request)
+
+    def _count(self, size_bytes: int) -> None:
+        self._results_bytes += size_bytes
+        self._traffic.in_flight_bytes += size_bytes
