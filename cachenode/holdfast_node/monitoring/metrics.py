@@ -10,7 +10,7 @@ method, node and reason, never keys or sessions. Only this module imports promet
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from holdfast.errors import Reason
@@ -223,10 +223,14 @@ class Traffic:
 
     def called(self, method: str, seconds: float) -> None:
         """Counts a unary call. `method` is a method of our services, so the number of labels is bounded."""
+        self.timer_of(method)(seconds)
+
+    def timer_of(self, method: str) -> Callable[[float], None]:
+        """`called` for many calls of one method."""
         histogram = self.calls.get(method)
         if histogram is None:
             histogram = self.calls[method] = Histogram()
-        histogram.add(seconds)
+        return histogram.add
 
 
 class Facts(Protocol):

@@ -66,6 +66,7 @@ class Call:
         is_forwarded: another node has forwarded it, so it is not forwarded again.
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
         stream: of a streaming method.
+        in_doubt: this node has made an attempt as a row of columns, and its outcome is unknown.
         is_over: `end` was called.
     """
 
@@ -74,6 +75,7 @@ class Call:
         "began",
         "caller",
         "deadline",
+        "in_doubt",
         "is_forwarded",
         "is_over",
         "is_repeated",
@@ -88,7 +90,7 @@ class Call:
         self.timeout_s = timeout_s
         allowed_s = _DEFAULT_S if timeout_s is None else min(timeout_s, _MAX_S)
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
-        self.is_forwarded = self.is_repeated = self.is_over = False
+        self.is_forwarded = self.is_repeated = self.in_doubt = self.is_over = False
         self._at_end: tuple[Callable[[], object], ...] = ()
 
     def finish(self, outcome: bytes | StatusError | None) -> None:

@@ -29,6 +29,7 @@ from holdfast_node.cache.op import KIND_NAMES, PUT, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
 _CLEARED: Final = ":cleared"
+_NOBODY: Final = Claim()
 
 
 class Credentials(NamedTuple):
@@ -66,6 +67,8 @@ class Caller:
         self._credentials = credentials
         self._proofs = proofs
         self._is_cleared = self._is_node = False
+        self.has_node_secret = credentials.node_secret is not None
+        """Only then can `is_node` and `claim` raise."""
 
     @property
     def is_node(self) -> bool:
@@ -85,7 +88,8 @@ class Caller:
             return _forwarded(self._credentials.acting_for)
         if self._credentials.authorization is not None:
             return Claim.of_authorization(self._credentials.authorization)
-        return Claim(self._connected_as())
+        name = self._connected_as()
+        return _NOBODY if name == ANONYMOUS else Claim(name)
 
     def _connected_as(self) -> str:
         common = self._credentials.common_names
@@ -121,6 +125,8 @@ class Caller:
 
     def vouched(self) -> str:
         """The caller as this node has checked it, for a node that the call is forwarded to."""
+        if self.claim is _NOBODY:
+            return ANONYMOUS
         name = self.name
         return (
             ANONYMOUS if name == ANONYMOUS else f"{name}:{self.claim.token_id}{_CLEARED * self._is_cleared}"
@@ -167,8 +173,9 @@ class Caller:
 
     def check(self, namespace: str, op: Op, skip: int) -> None:
         """Checks one operation. skip: how many bytes of a place come before its key."""
-        lacking = self.enter(namespace).lacking(op, skip)
-        if lacking:
+        rights = self.enter(namespace)
+        if not rights.permit_all((op,), skip):
+            lacking = rights.lacking(op, skip)
             what = "this key" if op.key else "all of these keys"
             raise self.denied(f"{lacking} {what} of namespace {namespace}", _described(namespace, op, skip))
 
@@ -176,6 +183,11 @@ class Caller:
         """Whether a known caller lacks a right for the operation. Records nothing."""
         grants = self._gate.identify(self.claim).grants
         return grants is not None and not grants.to_keys(namespace).permit_all((op,), skip)
+
+    def rights_to(self, namespace: str) -> KeyRights:
+        """The prefixes that it may read and write. Records nothing."""
+        grants = self._gate.identify(self.claim).grants
+        return KeyRights() if grants is None else grants.to_keys(namespace)
 
     def visible(self, shards: ShardMap) -> ShardMap:
         """The map without the namespaces that it must not know of."""

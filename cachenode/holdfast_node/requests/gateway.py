@@ -21,7 +21,7 @@ import itertools
 import math
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from holdfast._shared import retry
@@ -57,7 +57,7 @@ TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
 LOCAL: Final = ""
 """In place of an address: this node."""
-_READS: Final = frozenset(("get", "scan"))
+_READS: Final = frozenset(("get", "scan", "get_many"))
 
 
 class Gateway:
@@ -67,8 +67,8 @@ class Gateway:
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._executor = Executor(context)
-        self._session = os.urandom(limits.SESSION_ID_BYTES)
-        self._links = PeerLinks(channels, self._session, self, context.now, context.wall_ms())
+        self.session = os.urandom(limits.SESSION_ID_BYTES)
+        self._links = PeerLinks(channels, self.session, self, context.now, context.wall_ms())
         self._answers = Answers(context, self._take_answers_soon, for_gateway=True)
         self._deadlines: Deadlines[Request] = Deadlines(context.now, self._call_at)
         self._sequence = 0
@@ -112,11 +112,12 @@ class Gateway:
         if asked.token and request.op.level != Level.SESSION:  # the executor would not look at it
             messages.token_of(asked.token, context.cluster_id, context.incarnation)
         request.size_bytes = size = len(request.data) + len(asked.token)
-        if refusal := admission.refusal(context, size, 1, int(1000 * (call.deadline - call.began))):
+        request.rows = rows = 1 if request.op.many is None else len(request.op.many.keys)
+        if refusal := admission.refusal(context, size, rows, int(1000 * (call.deadline - call.began))):
             raise refusal
         self._attempt(request)
         context.traffic.in_flight_bytes += size
-        context.traffic.in_flight_operations += 1
+        context.traffic.in_flight_operations += rows
         if not (asked.session or request.op.level):
             self._under_way[request.op.sequence] = None
         request.deadline = (math.floor(call.deadline / TIMER_S) + 1.2) * TIMER_S
@@ -131,9 +132,32 @@ class Gateway:
             self._deadlines.discard(request)
             traffic = self._context.traffic
             traffic.in_flight_bytes -= request.size_bytes
-            traffic.in_flight_operations -= 1
+            traffic.in_flight_operations -= request.rows
             if not request.asked.session:
                 self._under_way.pop(request.op.sequence, None)
+
+    def reserve(self, count: int) -> range:
+        """Sequences of this node's session, for writes that are sent with it as if it were a caller's.
+
+        Shards keep their records until they are passed to `release`.
+        """
+        sequences = range(self._sequence + 1, self._sequence + 1 + count)
+        self._sequence += count
+        self._under_way.update(dict.fromkeys(sequences))
+        return sequences
+
+    def release(self, sequences: Iterable[int]) -> None:
+        """These writes will not be sent again."""
+        for sequence in sequences:
+            del self._under_way[sequence]
+
+    def stamp_ms(self, group: int) -> int:
+        """The time of a group, by its local replica or by the answers of other nodes."""
+        shard = self._context.routing.group(group)
+        return self._remote_stamp_ms(group) if shard is None else self._context.stamp_ms(shard)
+
+    def _remote_stamp_ms(self, group: int) -> int:
+        return int(self._links.clocks.stamp_at(group, 1000 * self._context.now()))
 
     def _decode(self, request: Request) -> None:
         """Raises HoldfastError."""
@@ -150,7 +174,7 @@ class Gateway:
 
     def _attempt(self, request: Request) -> None:
         """Adds the request to the batch for the node that should answer it. Raises the final error."""
-        context, (namespace, operation, session, token, answered_below, _) = self._context, request.asked
+        context, (namespace, operation, session, token, answered_below, _, _) = self._context, request.asked
         caller = request.call.caller
         self._executor.check(caller, namespace, request.op)
         shard = self._locate(request)
@@ -162,7 +186,7 @@ class Gateway:
         op = request.op
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
         # So are hurried ones: the shard decides by the batch's deadline whether a write would wait too long.
-        kind = None if op.level else (answers_values(op), left_ms.bit_length())
+        kind = None if op.level else (answers_values(op), op.many is None, left_ms.bit_length())
         key = address, namespace, session, token, kind, (who := caller.batch_key(namespace))
         batch = self._open.get(key)
         if (
@@ -176,13 +200,13 @@ class Gateway:
                 who[0],
                 caller,
                 namespace,
-                session or self._session,
+                session or self.session,
                 self._answers.add,
                 token=token,
                 tag=next(self._tags),
             )
             if not self._collected:
-                self._loop.call_soon(self._flush)
+                self._loop.call_soon(self.flush)
             self._collected.append(batch)
         batch.requests[op.sequence] = request
         batch.size_bytes += len(request.data)
@@ -247,16 +271,16 @@ class Gateway:
         """The time of the request's group. After a wrong one, it is that of the node which is asked."""
         if shard is not None and (address == LOCAL or not request.restamps):
             return self._context.stamp_ms(shard)
-        return int(self._links.clocks.stamp_at(request.entry.group, 1000 * self._context.now()))
+        return self._remote_stamp_ms(request.entry.group)
 
-    def _flush(self) -> None:
-        """Starts the batches of this turn."""
+    def flush(self) -> None:
+        """Starts the batches of this turn. It is called by itself in the next one."""
         batches, self._collected, self._open = self._collected, [], {}
         for batch in batches:
-            if batch.session == self._session:
+            if batch.session == self.session:
                 batch.answered_below = next(iter(self._under_way), 0)
             if batch.address != LOCAL:
-                self._context.traffic.forwarded += len(batch.requests)
+                self._context.traffic.forwarded += sum([request.rows for request in batch.requests.values()])
                 self._links.send(batch)
             elif requests := batch.start():
                 self._run(batch, requests)
@@ -340,6 +364,10 @@ class Gateway:
     def _failed(self, request: Request, batch: RequestBatch, failure: HoldfastError) -> None:
         """Learns from a failed attempt, then retries the request or ends it."""
         request.batch, attempts = None, self._attempts_of(request)
+        if request.asked.is_once:
+            attempts.note(failure)
+            self._give_up(request)
+            return
         if retry.has_wrong_time(failure) and self._may_stamp(request) and request.restamps < RESTAMPS_MAX:
             request.restamps += 1  # not_after came from another clock; the group's is known now
             self._retry(request)

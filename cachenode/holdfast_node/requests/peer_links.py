@@ -23,6 +23,7 @@ from holdfast._shared.protocol import wire
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
+from holdfast_node.cache.op import PUT_MANY
 from holdfast_node.requests.request import RequestBatch
 from holdfast_node.v1 import frame_pb2 as private
 
@@ -113,7 +114,10 @@ class PeerLink(Link):
 
     def push(self, batch: RequestBatch) -> None:
         """Queues a frame."""
-        if batch.session != self.session and not self._takes_tags:
+        if not self._takes_tags and any(request.op.kind == PUT_MANY for request in batch.requests.values()):
+            # Such a node may answer each row alone. The rows go on as operations of their own.
+            self._owner.sender.on_lost(batch, "it runs an earlier release")
+        elif batch.session != self.session and not self._takes_tags:
             self._owner.send(batch, batch.session)
         else:
             self._waiting.append(batch)
@@ -160,7 +164,7 @@ class PeerLink(Link):
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
         owner = self._owner
         for answers in response.answers:
-            batch = self._sent.get(answers.tag) or self._untagged(answers)
+            batch = self._sent.get(answers.tag) if answers.tag else self._untagged(answers)
             if batch is None:
                 continue
             if answers.stamp_ms and answers.token.group:

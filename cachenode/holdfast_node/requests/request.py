@@ -25,6 +25,7 @@ class Asked(NamedTuple):
         token: of a SESSION read, serialized.
         answered_below: of the request id.
         is_row: it is one of many in its call, whose handler counts the memory of the results.
+        is_once: it gets one attempt, because its caller has a way of its own to go on.
     """
 
     namespace: str
@@ -33,6 +34,7 @@ class Asked(NamedTuple):
     token: bytes = b""
     answered_below: int = 0
     is_row: bool = False
+    is_once: bool = False
 
 
 class Answered(NamedTuple):
@@ -67,6 +69,7 @@ class Request:
         "moved_to",
         "op",
         "restamps",
+        "rows",
         "size_bytes",
         "tried",
         "units",
@@ -75,6 +78,7 @@ class Request:
     op: Op
     units: Units | None
     entry: MapEntry
+    rows: int
     size_bytes: int
     deadline: float
 

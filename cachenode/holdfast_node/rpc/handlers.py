@@ -40,6 +40,7 @@ class Handlers:
         self._may_have_rights = config.tls is not None
         self._audits_always = config.audit.always
         self._open = {"health": config.open_health, "reflection": config.open_reflection}
+        self._is_formed = False
         self._tasks: set[asyncio.Task[None]] = set()
 
     def find(self, path: bytes) -> Method:
@@ -55,12 +56,19 @@ class Handlers:
 
     def start(self, method: Method, data: bytes, call: Call) -> None:
         """Serves a call, and ends it with `Call.finish`. data: the request, unless it is a stream."""
-        if method.serve is None:
+        if method.is_quick and (self._is_formed or self._check_formed()):
+            if method.shortcut is None or call.caller.has_node_secret:
+                self._start_quick(method, data, call)
+            else:
+                method.shortcut(data, call, partial(self._start_quick, method))
+        elif method.serve is None:
             call.finish(errors.unimplemented(method.path))
-        elif method.is_quick and self._context.is_formed:
-            self._start_quick(method, data, call)
         else:
             self._spawn(self._serve(method, data, call), call)
+
+    def _check_formed(self) -> bool:
+        self._is_formed = self._context.is_formed  # it stays so
+        return self._is_formed
 
     def _spawn(self, work: Coroutine[Any, Any, None], call: Call) -> None:
         self._tasks.add(task := asyncio.create_task(work))

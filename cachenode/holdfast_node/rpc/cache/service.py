@@ -24,6 +24,7 @@ from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import many, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
+from holdfast_node.rpc.cache.plain_calls import PlainGets, PlainPuts
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.rpc.text import add_text
 
@@ -58,7 +59,10 @@ class CacheService:
             name: partial(self._unary, shape) for name, shape in _SHAPES.items()
         }
         quick |= {"GetMany": self._get_many, "PutMany": self._put_many}
-        return methods_of(pb, "Cache", {"History": self._history.history, "Stream": self.stream}, quick)
+        found = methods_of(pb, "Cache", {"History": self._history.history, "Stream": self.stream}, quick)
+        parts = self._context, self._gateway, self._header
+        shortcuts = {pb.GetRequest: PlainGets(*parts).take, pb.PutRequest: PlainPuts(*parts).take}
+        return [method._replace(shortcut=shortcuts.get(method.request)) for method in found]
 
     # ---- the stream -----------------------------------------------------------------
 
@@ -103,6 +107,8 @@ class CacheService:
     ) -> None:
         if isinstance(found, HoldfastError):
             problem = unary.as_given(found, request)
+            if call.in_doubt and problem.outcome is not None:
+                problem = problem.under(Outcome.UNKNOWN)
             if shape in (_get, _scan):
                 done(problem)
             else:

@@ -170,7 +170,9 @@ class CacheStream:
             except HoldfastError as problem:
                 self._refuse(frame, len(data), raw.operations, problem)
                 return
-        if rows > len(ops) and take_apart(context, frame, raw.operations, ops):
+        # The rows that a node forwards are independent calls, so they may be refused as a whole.
+        is_ordered = not self._caller.has_node_secret
+        if rows > len(ops) and is_ordered and take_apart(context, frame, raw.operations, ops):
             ops = convert.operations_of(raw.SerializeToString(), raw, units)
         self._count(frame, len(data), len(ops))
         frame.working = rows

@@ -1,0 +1,321 @@
+"""A shorter way for the most frequent calls: the plain Gets and Puts of one turn become columns.
+
+The calls of one caller and shard are the rows of one GetMany or PutMany, as in the SDK. The state of a
+request, its decoding and most of protobuf's objects are then paid once for all of them.
+
+Invariants:
+- This way only passes on successes. A call that it cannot answer, for whatever reason, takes the general way,
+  which retries it and makes every error. Tests check that both ways give the same.
+- A put whose row may have taken effect goes on with the same session, sequence and not_after, and in doubt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from operator import attrgetter
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+from holdfast._shared.protocol.wire import varint
+from holdfast.errors import HoldfastError
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
+
+from holdfast_node import limits
+from holdfast_node.access.rights import KeyRights
+from holdfast_node.feature_levels import COLUMNS_LEVEL
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.methods import General
+from holdfast_node.requests.request import Answered, Asked
+
+ROWS_MIN: Final = 3
+"""Fewer are cheaper as operations of their own."""
+ROWS_MAX: Final = 128
+VALUE_BYTES_MAX: Final = 4096  # of a put; the rows then fit into one operation
+_REST_BYTES_MAX: Final = 16  # of the fields of a Get after its key
+# Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
+_FIRST, _KEY, _KEY_TEXT = 0x0A, 0x12, 0x1A
+_KEY_FIELD: Final = [b"\x0a" + bytes((size,)) for size in range(128)]
+
+Row = tuple[Any, ...]
+"""Key, request and call. A put also has value, time to live and request id."""
+
+
+@lru_cache(maxsize=256)
+def _level_of(rest: bytes) -> pb.Get | None:
+    """rest: the fields of a request after its key. None: they are not those of a plain Get."""
+    try:
+        request = pb.GetRequest.FromString(rest)
+    except DecodeError:
+        return None
+    is_plain = not rest or request == pb.GetRequest(get=request.get)
+    return request.get if is_plain and request.get.level != types.LEVEL_SESSION else None
+
+
+class _PlainCalls(ABC):
+    """Collects rows, and divides them by caller and shard."""
+
+    def __init__(self, context: NodeContext, gateway: Gateway, header: Callable[[pb.Answers], bytes]) -> None:
+        """header: encodes the field `header` of a response."""
+        self._context = context
+        self._gateway = gateway
+        self._header = header
+        self._loop = asyncio.get_running_loop()
+        # By namespace, by what else the rows of an operation share, and by caller.
+        self._rows: dict[tuple[Any, Any, object], list[Row]] = {}
+
+    @abstractmethod
+    def _prefixes(self, rights: KeyRights, namespace: str) -> tuple[bytes, ...]:
+        """Of the keys that may take this way."""
+
+    @abstractmethod
+    def _ask(self, namespace: str, shared: Any, group: int, rows: list[Row], general: General) -> None:
+        """Starts the operation for the rows of one shard."""
+
+    def _begin(self, shared: tuple[Any, Any, object], row: Row, general: General) -> None:
+        if not self._rows:
+            self._loop.call_soon(self._flush, general)
+        self._rows[shared] = [row]
+
+    def _flush(self, general: General) -> None:
+        collected, self._rows = self._rows, {}
+        for (name, shared, _), rows in collected.items():
+            if len(rows) < ROWS_MIN or self._context.feature_level < COLUMNS_LEVEL:
+                _each(rows, general)
+                continue
+            namespace = (name if isinstance(name, str) else name.decode()) or DEFAULT_NAMESPACE
+            for group, of_shard in self._by_shard(namespace, self._permitted(namespace, rows, general)):
+                for at in range(0, len(of_shard), ROWS_MAX):
+                    part = of_shard[at : at + ROWS_MAX]
+                    if len(part) < ROWS_MIN or not group:
+                        _each(part, general)
+                    else:
+                        self._ask(namespace, shared, group, part, general)
+        self._gateway.flush()
+
+    def _permitted(self, namespace: str, rows: list[Row], general: General) -> list[Row]:
+        """The executor checks the rights. But its refusal would be recorded with the keys of all rows."""
+        if not self._context.gate.is_active:
+            return rows
+        prefixes = self._prefixes(rows[0][2].caller.rights_to(namespace), namespace)
+        permitted = [row for row in rows if row[0].startswith(prefixes)]
+        if len(permitted) < len(rows):
+            _each([row for row in rows if not row[0].startswith(prefixes)], general)
+        return permitted
+
+    def _by_shard(self, namespace: str, rows: list[Row]) -> list[tuple[int, list[Row]]]:
+        """The rows of each group. Group 0: the namespace is unknown."""
+        routing = self._context.routing
+        if (sole := routing.sole(namespace)) is not None:
+            return [(sole.entry.group, rows)]
+        found: dict[int, list[Row]] = {}
+        for row in rows:
+            entry = routing.map.locate(namespace, row[0])
+            found.setdefault(entry.group if entry else 0, []).append(row)
+        return list(found.items())
+
+    def _submit(
+        self, asked: Asked, rows: list[Row], done: Callable[[Answered | HoldfastError], None]
+    ) -> None:
+        """The operation has the earliest deadline of its rows. The others then go on alone."""
+        first = min([row[2] for row in rows], key=attrgetter("deadline"))
+        together = Call(first.caller, first.began)
+        together.deadline = first.deadline
+
+        def ended(found: Answered | HoldfastError) -> None:
+            together.end()
+            done(found)
+
+        try:
+            self._gateway.submit(asked, together, ended)
+        except HoldfastError as refusal:
+            done(refusal.with_traceback(None))
+
+
+class PlainGets(_PlainCalls):
+    """A plain Get has a short key and at most a level. It is read and answered as bytes."""
+
+    def take(self, data: bytes, call: Call, general: General) -> None:
+        """Serves a Get, here or by `general`."""
+        try:
+            end = 2 + data[1]
+            at = 4 + data[3] if data[2] == _FIRST else 2
+            key, rest, tag = data[at + 2 : end], data[end:], data[at]
+            is_plain = (
+                data[0] == _FIRST
+                and end < 130
+                and end - at - 2 == data[at + 1] == len(key) > 0
+                and (tag == _KEY or (tag == _KEY_TEXT and key.isascii()))
+                and data[4:at].isascii()
+                and len(rest) <= _REST_BYTES_MAX
+            )
+        except IndexError:
+            is_plain = False
+        if not is_plain or call.is_forwarded:
+            general(data, call)
+            return
+        shared = data[4:at], rest, call.caller.claim
+        if (rows := self._rows.get(shared)) is not None:
+            rows.append((key, data, call))
+        else:
+            self._begin(shared, (key, data, call), general)
+
+    def _prefixes(self, rights: KeyRights, _: str) -> tuple[bytes, ...]:
+        return rights.read
+
+    def _ask(self, namespace: str, shared: bytes, _: int, rows: list[Row], general: General) -> None:
+        get = _level_of(shared)
+        if get is None or not self._context.unsent.has_room:  # one large value would hold up the other rows
+            _each(rows, general)
+            return
+        operation = pb.Operation(get_many=pb.GetMany(keys=[row[0] for row in rows], get=get))
+        self._submit(Asked(namespace, operation), rows, partial(self._answer, rows, general))
+
+    def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
+        if isinstance(found, HoldfastError):
+            _each(rows, general)
+            return
+        many, header, now = found.result.many, self._header(found.answers), self._context.now()
+        revisions, found_head = many.revisions[:], header + b"\x10\x01\x1a"  # `found`, and the tag of `item`
+        timed = self._context.traffic.timer_of("Cache/Get")
+        for (key, _, call), revision, value, ttl_ms in zip(
+            rows, revisions, many.values[:], many.ttl_ms[:], strict=False
+        ):
+            timed(now - call.began)
+            if not revision:
+                call.finish(header)
+                continue
+            size = len(value)
+            item = b"".join(
+                (
+                    _KEY_FIELD[len(key)],
+                    key,
+                    b"\x12" + varint(size) if size else b"",
+                    value,
+                    b"\x18",
+                    varint(revision),
+                    b"\x20" + varint(ttl_ms) if ttl_ms else b"",
+                )
+            )
+            if size > limits.UNARY_FREE_BYTES:
+                self._context.unsent.hold(call, size, now)
+                call.on_end(partial(self._context.unsent.release, call))
+            call.finish(found_head + varint(len(item)) + item)
+        _each(rows[len(revisions) :], general)  # a GetMany ends with the value that reaches 1 MiB
+
+
+class PlainPuts(_PlainCalls):
+    """A plain Put has a small value, and at most a time to live and a request id."""
+
+    def take(self, data: bytes, call: Call, general: General) -> None:
+        """Serves a Put, here or by `general`."""
+        try:
+            request = pb.PutRequest.FromString(data) if len(data) < 2 * VALUE_BYTES_MAX else None
+        except DecodeError:
+            request = None
+        if request is None or call.is_forwarded or call.is_repeated or request.text:
+            general(data, call)
+            return
+        name, put = request.key, request.put
+        key, value, ttl_ms = name.key or name.key_text.encode(), put.value, put.ttl_ms
+        # The size shows that `put` has no other field, known or unknown.
+        size = (value and 1 + len(varint(len(value))) + len(value)) or 0
+        is_plain = put.ByteSize() == size + (ttl_ms and 1 + len(varint(ttl_ms)))
+        named = request.request_id if request.HasField("request_id") else None
+        if request.HasField("value_text"):
+            is_plain, value = is_plain and not value, request.value_text.encode()
+        if not (is_plain and key and len(value) <= VALUE_BYTES_MAX and (named is None or _is_valid(named))):
+            general(data, call)
+            return
+        # A hurried put stays apart: the shard decides by the deadline whether a write would wait too long.
+        hurry = int(1000 * (call.deadline - call.began)).bit_length()
+        shared = name.namespace, (named and named.session, hurry), call.caller.claim
+        row = key, data, call, value, ttl_ms, named
+        if (rows := self._rows.get(shared)) is not None:
+            rows.append(row)
+        else:
+            self._begin(shared, row, general)
+
+    def _prefixes(self, rights: KeyRights, namespace: str) -> tuple[bytes, ...]:
+        """The audit log names the connection of each write, which rows do not have."""
+        return () if self._context.gate.settings_of(namespace).audit_writes else rights.write
+
+    def _ask(self, namespace: str, shared: Any, group: int, rows: list[Row], general: General) -> None:
+        gateway, session, answered_below = self._gateway, shared[0], 0
+        keys, _, calls, values, ttls, names = zip(*rows, strict=True)
+        sequences: Sequence[int]
+        if session:
+            sequences, not_afters = [name.sequence for name in names], [name.not_after_ms for name in names]
+            answered_below = max([name.answered_below for name in names])
+        else:
+            sequences, start_ms = gateway.reserve(len(rows)), gateway.stamp_ms(group)
+            now = self._context.now()
+            not_afters = [start_ms + int(1000 * (call.deadline - now)) for call in calls]
+        columns = pb.PutMany(
+            keys=keys,
+            values=values,
+            sequences=sequences,
+            not_after_ms=not_afters,
+            ttl_ms=ttls if any(ttls) else (),
+        )
+        operation = pb.Operation(sequence=sequences[0], put_many=columns)
+        asked = Asked(namespace, operation, session or gateway.session, b"", answered_below, is_once=True)
+        own = None if session else (sequences, not_afters)
+        self._submit(asked, rows, partial(self._answer, rows, own, general))
+
+    def _answer(
+        self,
+        rows: list[Row],
+        own: tuple[Sequence[int], list[int]] | None,
+        general: General,
+        found: Answered | HoldfastError,
+    ) -> None:
+        """own: the sequences and not_after of the rows, if they are in this node's session."""
+        if isinstance(found, HoldfastError) and found.outcome is not Outcome.REFUSED:
+            self._go_on_in_doubt(rows, own, general)
+            return
+        if own is not None:
+            self._gateway.release(own[0])
+        if isinstance(found, HoldfastError):
+            _each(rows, general)
+            return
+        head, now = self._header(found.answers) + b"\x10", self._context.now()  # the tag of `revision`
+        timed = self._context.traffic.timer_of("Cache/Put")
+        for row, revision in zip(rows, found.result.many.revisions[:], strict=True):
+            call = row[2]
+            if revision:
+                timed(now - call.began)
+                call.finish(head + varint(revision))
+            else:  # the row was refused
+                general(row[1], call)
+
+    def _go_on_in_doubt(
+        self, rows: list[Row], own: tuple[Sequence[int], list[int]] | None, general: General
+    ) -> None:
+        for at, (_, data, call, *_) in enumerate(rows):
+            call.in_doubt, identity = True, b""
+            if own is not None:
+                name = pb.RequestId(
+                    session=self._gateway.session, sequence=own[0][at], not_after_ms=own[1][at]
+                )
+                identity = pb.PutRequest(request_id=name).SerializeToString()
+                call.on_end(partial(self._gateway.release, (name.sequence,)))
+            if not call.is_over:
+                general(data + identity, call)
+
+
+def _is_valid(name: pb.RequestId) -> bool:
+    """The decoder of the columns checks the rest."""
+    return len(name.session) == limits.SESSION_ID_BYTES and name.answered_below <= name.sequence
+
+
+def _each(rows: list[Row], general: General) -> None:
+    for row in rows:
+        general(row[1], row[2])
