@@ -1,0 +1,165 @@
+"""holdfast_node.rpc.cache.plain_calls: columns give what the general way gives."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+from holdfast.errors import Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
+from holdfast_node.requests.call import Call, Code, StatusError
+from holdfast_node.requests.caller import Credentials
+from holdfast_node.requests.executor import Executor
+from holdfast_node.rpc.cache import plain_calls
+from holdfast_node.rpc.cache.service import CacheService
+from holdfast_node.rpc.handlers import Handlers
+
+from tests import counted_time
+from tests.one_node import config_of, led, one_node
+from tests.unit.holdfast_node.requests.test_gateway import DONE, LOST, Peers, shard
+
+RESPONSES = {"Get": pb.GetResponse, "Put": pb.PutResponse}
+FULL = error(Reason.OUT_OF_SPACE, "m")
+
+
+class Finished(Call):
+    def finish(self, outcome: Any) -> None:
+        self.future.set_result(outcome)
+        self.end()
+
+
+async def together(handlers: Handlers, method: str, requests: list[bytes]) -> list[Any]:
+    """Starts the calls in one turn. Returns their responses or statuses."""
+    context, futures = handlers._context, []
+    for data in requests:
+        call = Finished(context.caller(Credentials()), context.now(), 30)
+        call.future = asyncio.get_running_loop().create_future()
+        futures.append(call.future)
+        handlers.start(handlers.find(f"/holdfast.v1.Cache/{method}".encode()), data, call)
+    found = await asyncio.gather(*futures)
+    return [each if isinstance(each, StatusError) else RESPONSES[method].FromString(each) for each in found]
+
+
+def comparable(outcome: Any) -> Any:
+    """Without what depends on the time, or on the order of concurrent writes."""
+    if isinstance(outcome, StatusError):
+        return outcome.code, outcome.reason
+    header = outcome.header
+    shared = header.node, header.level, len(header.token.entries), header.HasField("age_ms")
+    if isinstance(outcome, pb.PutResponse):
+        return shared, bool(outcome.revision), outcome.previous
+    item = outcome.item
+    return (
+        shared,
+        outcome.found,
+        item.key,
+        item.value,
+        item.value_text,
+        bool(item.revision),
+        bool(item.ttl_ms),
+    )
+
+
+def damaged(rng: random.Random, message: Any) -> bytes:
+    data = bytearray(message.SerializeToString())
+    if rng.random() < 0.1:
+        data[rng.randrange(min(len(data), 6))] = rng.choice((0, 1, 0x0A, 0x12, 0x1A, 0x80, 0xFF))
+    return bytes(data[: rng.randrange(len(data))] if rng.random() < 0.05 else data)
+
+
+def random_calls(seed: int, stamp_ms: int) -> tuple[list[bytes], list[bytes]]:
+    rng, puts, gets = random.Random(seed), [], []
+    for n in range(300):
+        name = f"{seed}/{n}/" + rng.choice(("", "", "é", "x" * 110, "x" * 130))
+        form = {"key": name.encode()} if rng.random() < 0.7 else {"key_text": name}
+        key = pb.Key(namespace=rng.choice(("", "", "", "default", "unknown")), **form)
+        put = pb.PutRequest(key=key, put={"value": bytes(rng.choice((0, 1, 127, 128, 4096, 4097, 20_000)))})
+        odd = rng.choice(({}, {}, {}, {"ttl_ms": 600_000}, {"if_present": True}, {"if_revision": 0}))
+        put.put.MergeFrom(pb.Put(**odd))
+        if rng.random() < 0.2:
+            put.value_text = "text"
+        if rng.random() < 0.3:
+            put.request_id.CopyFrom(
+                pb.RequestId(session=bytes([seed]) * 16, sequence=n + 1, not_after_ms=stamp_ms + 60_000)
+            )
+        puts.append(damaged(rng, put))
+        level = rng.choice((None, None, {"level": "LEVEL_ANY"}, {"level": "LEVEL_SESSION"}, {"bound_ms": 1}))
+        gets.append(damaged(rng, pb.GetRequest(key=key, get=level, text=rng.random() < 0.1)))
+    return puts, gets
+
+
+def test_columns_and_the_general_way_give_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For plain calls, for those that only look plain, and for damaged ones."""
+    made, rows, create, run = [], [], Handlers.__init__, Executor.run
+
+    def counting(self: Executor, batch: Any, data: Any, ops: Any) -> None:
+        rows.extend(op.kind for op in ops if op.many for _ in op.many.keys)
+        run(self, batch, data, ops)
+
+    monkeypatch.setattr(Handlers, "__init__", lambda self, *more: made.append(self) or create(self, *more))
+    monkeypatch.setattr(Executor, "run", counting)
+
+    async def outcomes(folder: str) -> list[Any]:
+        made.clear()
+        async with one_node(config_of(tmp_path / folder)) as channel:
+            await led(channel)
+            found = []
+            for seed in range(4):
+                puts, gets = random_calls(seed, made[0]._context.wall_ms())
+                found += await together(made[0], "Put", puts) + await together(made[0], "Get", gets)
+            return [*map(comparable, found)]
+
+    by_columns = asyncio.run(outcomes("columns"))
+    in_rows = [rows.count(kind) for kind in set(rows)]
+    rows.clear()
+    monkeypatch.setattr(plain_calls, "ROWS_MIN", 10**6)
+
+    assert asyncio.run(outcomes("general")) == by_columns
+    assert len(in_rows) == 2
+    assert min(in_rows) > 100
+    assert not rows
+
+
+def puts_through(peers: Peers, tmp_path: Path) -> list[Any]:
+    """Three puts of one turn, at a node without a replica. Afterwards it waits for no write."""
+
+    async def main() -> list[Any]:
+        node = peers.serve(shard(9, 2))
+        node.context.feature_level = 3
+        methods = CacheService(node.context, node.gateway, node.channels).methods()
+        requests = [pb.PutRequest(key={"key": b"k%d" % n}, put={"value": b"v"}) for n in range(3)]
+        handlers = Handlers(node.context, config_of(tmp_path), methods)
+        found = await together(handlers, "Put", [request.SerializeToString() for request in requests])
+        assert (node.in_flight, node.gateway._under_way) == ((0, 0), {})
+        return found
+
+    return counted_time.run(main())
+
+
+def test_rows_in_doubt_go_on_with_their_identity(tmp_path: Path) -> None:
+    """Otherwise the shard would apply them twice."""
+    peers = Peers({2: [LOST, DONE]})
+
+    assert [response.revision for response in puts_through(peers, tmp_path)] == [5] * 3
+    (columns, *alone), sessions = [pb.Operation.FromString(data) for _, data in peers.sent], dict(peers.sent)
+    rows = columns.put_many
+    assert [(op.key, op.sequence, op.not_after_ms) for op in alone] == [
+        *zip(rows.keys, rows.sequences, rows.not_after_ms, strict=True)
+    ]
+    assert len(sessions) == 1
+    assert peers.frames[-1][0].answered_below <= rows.sequences[0]
+
+
+@pytest.mark.parametrize(("first", "outcome"), [(LOST, Outcome.UNKNOWN), (FULL, Outcome.REFUSED)])
+def test_a_row_is_refused_only_if_its_columns_were(tmp_path: Path, first: Any, outcome: Outcome) -> None:
+    """The doubt of the first attempt outlasts the refusal of the second."""
+    statuses = puts_through(Peers({2: [first, FULL]}), tmp_path)
+
+    errors = [types.Error.FromString(dict(status.trailers)["holdfast-error-bin"]) for status in statuses]
+    assert [status.code for status in statuses] == [Code.RESOURCE_EXHAUSTED] * 3
+    assert [each.outcome for each in errors] == [outcome] * 3
