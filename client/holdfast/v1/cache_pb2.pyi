@@ -2424,6 +2424,103 @@ class WatchResponse(_message.Message):
 Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 
 @_typing.final
+class WatchPrefixRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PREFIX_TEXT_FIELD_NUMBER: _builtins.int
+    POINT_FIELD_NUMBER: _builtins.int
+    OR_SNAPSHOT_FIELD_NUMBER: _builtins.int
+    WITH_PREVIOUS_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Absent: "default"."""
+    prefix: _builtins.bytes
+    """Watches the keys that begin with these bytes, at most 1024. Absent: all keys of the namespace."""
+    prefix_text: _builtins.str
+    """Instead of prefix, for people."""
+    point: _builtins.bytes
+    """Where to resume: the point of the last response that was applied. Absent: start with a snapshot if `or_snapshot`
+    is set, otherwise from now. Then every change that is made after the first response has arrived is sent.
+    """
+    or_snapshot: _builtins.bool
+    """If `point` is absent, or whenever the changes to send are no longer kept: send `reset`, all existing keys as
+    SNAPSHOT events, and then the changes, without a gap. Default: false.
+    """
+    with_previous: _builtins.bool
+    """As in WatchStart."""
+    keys_only: _builtins.bool
+    text: _builtins.bool
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        prefix: _builtins.bytes = ...,
+        prefix_text: _builtins.str | None = ...,
+        point: _builtins.bytes = ...,
+        or_snapshot: _builtins.bool = ...,
+        with_previous: _builtins.bool = ...,
+        keys_only: _builtins.bool = ...,
+        text: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "prefix_text", b"prefix_text"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "point", b"point", "prefix", b"prefix", "prefix_text", b"prefix_text", "text", b"text", "with_previous", b"with_previous"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix_text: _TypeAlias = _typing.Literal["prefix_text"]  # noqa: Y015
+    _WhichOneofArgType__prefix_text: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix_text) -> _WhichOneofReturnType__prefix_text | None: ...
+
+Global___WatchPrefixRequest: _TypeAlias = WatchPrefixRequest  # noqa: Y015
+
+@_typing.final
+class WatchPrefixResponse(_message.Message):
+    """Apply the fields in their order. While no key changes, a response without events comes at least every 5 s."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESET_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    POINT_FIELD_NUMBER: _builtins.int
+    reset: _builtins.bool
+    """A snapshot begins: forget all keys of the prefix. It can come at any time, also during another snapshot, but only
+    with `or_snapshot`. To keep serving the old keys meanwhile, fill a new table and switch to it at `caught_up`.
+    """
+    caught_up: _builtins.bool
+    """The snapshot, if any, is complete, and every change that was acknowledged before the call or that snapshot began
+    has been sent. Set once in a call, and once more after each later `reset`.
+    """
+    point: _builtins.bytes
+    """Where to resume after this response, in all shards. Always set. Opaque, and valid at every node. A point from the
+    middle of a snapshot resumes with a new snapshot. It has about 40 bytes, and for each shard about 8 bytes and
+    the shard's first key (8 bytes in a hashed namespace): about 1 KiB for 64 hashed shards.
+    """
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
+        """Revisions count for each shard, so compare only those of one key. Changes may come between the events of a
+        snapshot, but never before the SNAPSHOT event of their key.
+        """
+
+    def __init__(
+        self,
+        *,
+        reset: _builtins.bool = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        caught_up: _builtins.bool = ...,
+        point: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "point", b"point", "reset", b"reset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchPrefixResponse: _TypeAlias = WatchPrefixResponse  # noqa: Y015
+
+@_typing.final
 class Event(_message.Message):
     """One change of one key."""
 

@@ -591,7 +591,7 @@ class Cache:
 
 
 class WatchStub:
-    """Reports changes of keys. One stream carries many watches.
+    """Reports changes of keys.
     """
 
     def __init__(self, channel):
@@ -605,14 +605,35 @@ class WatchStub:
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.WatchRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchResponse.FromString,
                 _registered_method=True)
+        self.WatchPrefix = channel.unary_stream(
+                '/holdfast.v1.Watch/WatchPrefix',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixResponse.FromString,
+                _registered_method=True)
 
 
 class WatchServicer:
-    """Reports changes of keys. One stream carries many watches.
+    """Reports changes of keys.
     """
 
     def Watch(self, request_iterator, context):
-        """Missing associated documentation comment in .proto file."""
+        """For the SDK. One stream carries many watches, each of one shard of the node that is called.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchPrefix(self, request, context):
+        """For generated stubs and grpcurl. Watches a prefix through any node, over all its shards, through splits, merges,
+        moves and failures of other nodes. Each change arrives once, and those of a key arrive in order.
+
+        Call, apply each response and remember its point. The call only ends with an error:
+        - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+        - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
+        - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
+        - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
+        Needs feature level 3.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -625,6 +646,11 @@ def add_WatchServicer_to_server(servicer, server):
                     request_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cache__pb2.WatchResponse.SerializeToString,
             ),
+            'WatchPrefix': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchPrefix,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'holdfast.v1.Watch', rpc_method_handlers)
@@ -634,7 +660,7 @@ def add_WatchServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Watch:
-    """Reports changes of keys. One stream carries many watches.
+    """Reports changes of keys.
     """
 
     @staticmethod
@@ -654,6 +680,33 @@ class Watch:
             '/holdfast.v1.Watch/Watch',
             holdfast_dot_v1_dot_cache__pb2.WatchRequest.SerializeToString,
             holdfast_dot_v1_dot_cache__pb2.WatchResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchPrefix(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/holdfast.v1.Watch/WatchPrefix',
+            holdfast_dot_v1_dot_cache__pb2.WatchPrefixRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.WatchPrefixResponse.FromString,
             options,
             channel_credentials,
             insecure,

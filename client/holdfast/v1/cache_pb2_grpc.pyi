@@ -205,29 +205,71 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
 def add_CacheServicer_to_server(servicer: CacheServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class WatchStub:
-    """Reports changes of keys. One stream carries many watches."""
+    """Reports changes of keys."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> WatchAsyncStub: ...
     Watch: _grpc.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]
+    """For the SDK. One stream carries many watches, each of one shard of the node that is called."""
+    WatchPrefix: _grpc.UnaryStreamMultiCallable[_cache_pb2.WatchPrefixRequest, _cache_pb2.WatchPrefixResponse]
+    """For generated stubs and grpcurl. Watches a prefix through any node, over all its shards, through splits, merges,
+    moves and failures of other nodes. Each change arrives once, and those of a key arrive in order.
+
+    Call, apply each response and remember its point. The call only ends with an error:
+    - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+    - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
+    - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
+    - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
+    Needs feature level 3.
+    """
 
 @_typing.type_check_only
 class WatchAsyncStub(WatchStub):
-    """Reports changes of keys. One stream carries many watches."""
+    """Reports changes of keys."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Watch: _aio.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]  # type: ignore[assignment]
+    """For the SDK. One stream carries many watches, each of one shard of the node that is called."""
+    WatchPrefix: _aio.UnaryStreamMultiCallable[_cache_pb2.WatchPrefixRequest, _cache_pb2.WatchPrefixResponse]  # type: ignore[assignment]
+    """For generated stubs and grpcurl. Watches a prefix through any node, over all its shards, through splits, merges,
+    moves and failures of other nodes. Each change arrives once, and those of a key arrive in order.
+
+    Call, apply each response and remember its point. The call only ends with an error:
+    - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+    - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
+    - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
+    - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
+    Needs feature level 3.
+    """
 
 class WatchServicer(metaclass=_abc_1.ABCMeta):
-    """Reports changes of keys. One stream carries many watches."""
+    """Reports changes of keys."""
 
     @_abc_1.abstractmethod
     def Watch(
         self,
         request_iterator: _MaybeAsyncIterator[_cache_pb2.WatchRequest],
         context: _ServicerContext,
-    ) -> _typing.Union[_abc.Iterator[_cache_pb2.WatchResponse], _abc.AsyncIterator[_cache_pb2.WatchResponse]]: ...
+    ) -> _typing.Union[_abc.Iterator[_cache_pb2.WatchResponse], _abc.AsyncIterator[_cache_pb2.WatchResponse]]:
+        """For the SDK. One stream carries many watches, each of one shard of the node that is called."""
+
+    @_abc_1.abstractmethod
+    def WatchPrefix(
+        self,
+        request: _cache_pb2.WatchPrefixRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cache_pb2.WatchPrefixResponse], _abc.AsyncIterator[_cache_pb2.WatchPrefixResponse]]:
+        """For generated stubs and grpcurl. Watches a prefix through any node, over all its shards, through splits, merges,
+        moves and failures of other nodes. Each change arrives once, and those of a key arrive in order.
+
+        Call, apply each response and remember its point. The call only ends with an error:
+        - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+        - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
+        - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
+        - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
+        Needs feature level 3.
+        """
 
 def add_WatchServicer_to_server(servicer: WatchServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
