@@ -34,6 +34,7 @@ LEVEL_MAX: Final = max(FEATURES)
 ACCESS_LEVEL: Final = 2
 COLUMNS_LEVEL: Final = 3
 DEVICES_LEVEL: Final = 3
+PROBES_LEVEL: Final = 3
 
 
 def known(level: int) -> int:

@@ -216,6 +216,8 @@ LINEAGE_GROUPS_MAX: Final = 16
 
 WATCHERS_PER_NODE_MAX: Final = 100_000
 WATCHES_PER_STREAM_MAX: Final = 10_000
+# The point of a prefix watch: enough for 2,000 shards that begin at the longest keys. Beyond it: INVALID.
+PREFIX_POINT_BYTES_MAX: Final = 2 * MIB
 # Bytes that may be queued for a slow watcher. Beyond it the watch is cancelled BUSY, with its resume point.
 WATCHER_QUEUE_BYTES_MAX: Final = 4 * MIB
 # The intended size of a slice of a replay or snapshot. It occupies the event loop for a few ms.

@@ -358,7 +358,7 @@ class NodeParts:
         methods = [
             *for_devices,
             *self._cache.methods(),
-            *WatchService(context).methods(),
+            *WatchService(context, self._forwarder).methods(),
             *PlacementService(context, self._node, self._core, self._forwarder).methods(),
             *AccessService(context, access).methods(),
             *BackupService(context, self._core, access).methods(),

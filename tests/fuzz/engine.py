@@ -20,6 +20,7 @@ NARROWED = {
     "other_services": r"grpc_reflection|holdfast_node.(rpc.interceptors|monitoring.health)",
     "peer_stream": r"holdfast_raft.transport.(stream|tls)|holdfast._shared.network.failures",
     "placement_requests": r"holdfast_node.(placement|rpc.placement.(admin|convert)|config.addresses)",
+    "prefix_watches": r"holdfast_node.(rpc.(prefix|watch)|requests.watch_link|shard.watch)",
     "unary_requests": r"holdfast_node.(rpc.(unary|convert|text|placement.service)|cache.encoding.operations)",
     "watch_requests": r"holdfast_node.(rpc.(watch|convert|text)|shard.watch|cache.encoding.operations)",
 }

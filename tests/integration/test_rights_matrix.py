@@ -5,6 +5,7 @@ What each caller may do is written out here by hand, independently of the code t
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import time
@@ -17,6 +18,7 @@ from holdfast.v1 import access_pb2, backup_pb2, placement_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
 
+from tests.integration.prefix_client import PrefixClient
 from tests.integration.secured_cluster import secured
 
 pytestmark = pytest.mark.timeout(280)
@@ -148,6 +150,12 @@ def watched(channel, options, namespace, keys):
     return routed(reason)
 
 
+def watched_prefix(channel, options, namespace, prefix):
+    watch = PrefixClient(namespace=namespace, prefix=prefix).open(channel, **options)
+    watch.take()
+    watch.close()
+
+
 def routed(reason):
     """On a stream, a node that cannot serve a permitted operation names another one."""
     return "OK" if reason in (0, Reason.NOT_LEADER, Reason.WRONG_SHARD) else Reason(reason).name
@@ -163,6 +171,7 @@ def test_operations_on_keys(cluster, caller):
             history = pb.HistoryRequest(key={"namespace": namespace, "key": prefix + b"k"})
             seen = [
                 ("r", "watch", status(watched, channel, options, namespace, keys)),
+                ("r", "watch prefix", status(watched_prefix, channel, options, namespace, prefix)),
                 ("r", "history", status(CacheStub(channel).History, history, **options)),
             ]
             for path, (needs, kind, fields) in itertools.product((unary, streamed), operations(prefix, keys)):
@@ -194,6 +203,22 @@ def test_each_row_needs_its_own_right(cluster, caller):
             gets = pb.GetManyRequest(namespace=namespace, keys=keys)
             assert of_rows(stub.PutMany, puts, options) == [expected(caller, each, "w") for each in prefixes]
             assert of_rows(stub.GetMany, gets, options) == [expected(caller, each, "r") for each in prefixes]
+
+
+def test_a_prefix_watch_ends_with_its_right(cluster):
+    """Also on the node without a replica, which watches the others in its own name."""
+    metadata = [("authorization", f"Bearer {cluster.user('leaver', 'read --prefix left/ -n hashed')}")]
+    with contextlib.ExitStack() as stack:
+        channels = [stack.enter_context(node.channel()) for node in cluster.nodes.values()]
+        watches = [
+            PrefixClient(namespace="hashed", prefix=b"left/").open(channel, metadata=metadata).catch_up()
+            for channel in channels
+        ]
+        cluster.run("user revoke leaver leaver")
+        cluster.settle()
+        cluster.run("put left/k secret -n hashed")
+
+        assert [(watch.end()[0], watch.table) for watch in watches] == [("PERMISSION_DENIED", {})] * 4
 
 
 FOR_ALL = {"WhoAmI", "GetMap", "WatchMap", "ListNamespaces"}

@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any, NamedTuple
 
 import grpc
 import pytest
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import cache_pb2_grpc, devices_pb2, devices_pb2_grpc
+from holdfast.v1 import cache_pb2_grpc, devices_pb2, devices_pb2_grpc, placement_pb2
 
 from tests.integration.placement_calls import Placement
-from tests.integration.process_cluster import verified
+from tests.integration.prefix_client import PrefixClient
+from tests.integration.process_cluster import eventually, verified
 from tests.integration.secured_cluster import all_connected, command
 from tests.release import released, stored_services
 from tests.release.stored_cluster import WITHIN_S, lead_all, secured
@@ -155,3 +157,23 @@ def test_device_calls_are_forwarded(route: Route) -> None:
     assert [each.device for each in listed] == [LAMP]
     assert refusal(call, "Devices.Update", update, LAMP) is grpc.StatusCode.PERMISSION_DENIED
     assert call("Devices.Delete", devices_pb2.DevicesDeleteRequest(**lamp), ADMIN).deleted
+
+
+def test_a_prefix_watch_follows_a_shard_that_only_the_release_has(mixed: Any) -> None:
+    """The snapshot, live changes and a resume, with rights on."""
+    cluster, _ = mixed
+    command(cluster, "namespace create lone --replicas 1")
+    with closing(Placement(cluster)) as placement, cluster.nodes[NEW].channel() as channel:
+        command(cluster, "put k 1 -n lone")
+        (shard,) = (each for each in placement.shards() if each.namespace == "lone")
+        if shard.replicas[0].node == NEW:
+            move = placement_pb2.MoveShardRequest(group=shard.group, from_node=NEW, to_node=OLD)
+            placement.finish(placement.patiently("MoveShard", move).plan.id)
+        eventually(placement.everywhere_the_same, "both nodes have the map")
+        watch = PrefixClient(namespace="lone", or_snapshot=True).open(channel).catch_up()
+        assert watch.table == {b"k": b"1"}
+        command(cluster, "put k 2 -n lone")
+        watch.until(lambda: watch.changes).close()
+        command(cluster, "put k 3 -n lone")
+
+        assert (watch.open(channel).catch_up().changes, watch.resets) == ({b"k": [b"2", b"3"]}, 1)

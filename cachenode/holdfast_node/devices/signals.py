@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import random
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
-import grpc
-from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as pb
@@ -22,6 +20,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.limits import WATCHES_PER_STREAM_MAX
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.watch_link import WatchLink, relay
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchSlice
 
@@ -60,7 +59,7 @@ class Signals:
         if not nodes:
             raise error(Reason.NO_QUORUM, "this node reaches no replica of the device's shard")
         address = context.address_of(random.choice(nodes))
-        self._remotes = [remote for remote in self._remotes if not remote.is_over]
+        self._remotes = [remote for remote in self._remotes if not remote.link.is_over]
         remote = next((each for each in self._remotes if each.address == address and each.has_room), None)
         if remote is None:
             self._remotes.append(remote := _Remote(address, self._forwarder))
@@ -87,16 +86,13 @@ class Signals:
 
 
 class _Remote:
-    """One stream of watches to another node. It ends with the last of them."""
+    """The signals that share one stream to another node. It ends with the last of them."""
 
     def __init__(self, address: str, forwarder: Forwarder) -> None:
         self.address = address
-        self.is_over = False
-        self._signals: dict[int, Signal] = {}
-        self._unproven: set[int] = set()
-        self._numbers = itertools.count(1)
-        self._requests: asyncio.Queue[pb.WatchRequest] = asyncio.Queue()
-        self._task = asyncio.create_task(self._run(forwarder))
+        self.link = WatchLink(partial(relay, forwarder, address))
+        self._signals: set[Signal] = set()
+        self._unproven: set[Signal] = set()
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
     @property
@@ -105,54 +101,31 @@ class _Remote:
 
     @contextlib.contextmanager
     def open(self, namespace: str, key: bytes) -> Iterator[Signal]:
-        number = next(self._numbers)
-        signal = self._signals[number] = Signal()
+        self._signals.add(signal := Signal())
         start = pb.WatchStart(
             namespace=namespace, range=pb.KeyRange(start=key, end=key + b"\0"), keys_only=True
         )
-        self._requests.put_nowait(pb.WatchRequest(watch=number, start=start, packed=True))
+        number = self.link.start(start, partial(self._take, signal))
         try:
             yield signal
         finally:
-            del self._signals[number]
-            self._requests.put_nowait(pb.WatchRequest(watch=number, cancel=pb.WatchCancel()))
+            self._signals.remove(signal)
+            self.link.cancel(number)
             if not self._signals:
-                self.is_over = True
-                self._task.cancel()
+                self.link.close()
                 self._timer.cancel()
 
     def _probe(self) -> None:
-        for number in self._unproven & self._signals.keys():
-            self._signals[number].end()
+        for signal in self._unproven & self._signals:
+            signal.end()
         self._unproven = set(self._signals)
-        self._requests.put_nowait(pb.WatchRequest(probe=pb.WatchProbe(id=1)))
+        self.link.probe(1)
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
-    async def _run(self, forwarder: Forwarder) -> None:
-        async def requests() -> AsyncIterator[bytes]:
-            while not self.is_over:
-                yield (await self._requests.get()).SerializeToString()
-
-        call = forwarder.channel(self.address).stream_stream(wire.WATCH)(
-            requests(), metadata=forwarder.metadata()
-        )
-        try:
-            with contextlib.suppress(grpc.aio.AioRpcError):
-                async for data in call:
-                    first = pb.WatchResponse.FromString(data)
-                    for response in (first, *first.also):
-                        self._take(response)
-        finally:
-            self.is_over = True
-            call.cancel()
-            for signal in self._signals.values():
-                signal.end()
-
-    def _take(self, response: pb.WatchResponse) -> None:
-        signal = self._signals.get(response.watch)
+    def _take(self, signal: Signal, response: pb.WatchResponse) -> None:
         if response.started or (response.probe and response.age_ms <= BEHIND_MS):
-            self._unproven.discard(response.watch)
-        if signal is not None and response.HasField("cancelled"):
+            self._unproven.discard(signal)
+        if response.HasField("cancelled"):
             signal.end()
-        elif signal is not None and (response.started or response.events):
+        elif response.started or response.events:
             signal.set()

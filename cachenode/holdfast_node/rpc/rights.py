@@ -32,7 +32,12 @@ _ON_KEYS: Final = (
 )
 _ON_DEVICES: Final = ("Update", "Get", "List", "Sync", "Watch", "Delete", "GetSchema", "SetSchema")
 DATA: Final = frozenset(
-    ("Watch/Watch", *(f"Cache/{name}" for name in _ON_KEYS), *(f"Devices/{name}" for name in _ON_DEVICES))
+    (
+        "Watch/Watch",
+        "Watch/WatchPrefix",
+        *(f"Cache/{name}" for name in _ON_KEYS),
+        *(f"Devices/{name}" for name in _ON_DEVICES),
+    )
 )
 """Their handlers check each operation."""
 # Their handlers answer with what the caller may see.

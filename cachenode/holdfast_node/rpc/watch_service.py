@@ -1,4 +1,4 @@
-"""The service holdfast.v1.Watch: many watches on one stream.
+"""The service holdfast.v1.Watch: many watches on one stream. prefix_watch.py builds WatchPrefix on it.
 
 Each watch subscribes to the hub of its shard, which delivers slices of encoded events. The stream adds the
 number of the watch and sends the slices in order. If the client supports it, several slices share one
@@ -26,12 +26,16 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.op import SCAN, Op
+from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import messages
-from holdfast_node.requests.call import Call
+from holdfast_node.requests.call import Call, Stream
+from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method, methods_of
 from holdfast_node.requests.unsent import STALLED_S
+from holdfast_node.requests.watch_link import relay
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.prefix_watch import PrefixWatch
 from holdfast_node.rpc.text import event_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
@@ -48,17 +52,32 @@ SLICE_BYTES_MIN = 1024
 class WatchService:
     """Handlers of Watch."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context = context
+        self._forwarder = forwarder
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
-        return methods_of(pb, "Watch", {"Watch": self.watch})
+        return methods_of(pb, "Watch", {"Watch": self.watch, "WatchPrefix": self.watch_prefix})
 
     async def watch(self, _: None, call: Call) -> None:
         """Serves one stream to its end."""
         await self._context.formed()
-        await WatchStream(self._context, call).run()
+        await WatchStream(self._context, call.caller, call.stream).run()
+
+    async def watch_prefix(self, request: pb.WatchPrefixRequest, call: Call) -> None:
+        """Serves one call until it is cancelled or fails."""
+        context = self._context
+
+        async def serve_at(node: int, stream: Stream) -> None:
+            if node == context.node:
+                caller = call.caller.cleared(request.namespace or DEFAULT_NAMESPACE)
+                await WatchStream(context, caller, stream).run()
+            else:
+                await relay(self._forwarder, context.address_of(node), stream)
+
+        await context.formed()
+        await PrefixWatch(context, request, call, serve_at).run()
 
 
 class _Watch:
@@ -80,10 +99,10 @@ class _Watch:
 class WatchStream:
     """Serves one stream; `run` ends with it."""
 
-    def __init__(self, context: NodeContext, call: Call) -> None:
+    def __init__(self, context: NodeContext, caller: Caller, stream: Stream) -> None:
         self._context = context
-        self._stream = call.stream
-        self._caller = call.caller
+        self._stream = stream
+        self._caller = caller
         self._watches: dict[int, _Watch] = {}
         # Unsent slices, in order. The response to an invalid request has no watch.
         self._queue: deque[tuple[_Watch | None, int, WatchSlice]] = deque()

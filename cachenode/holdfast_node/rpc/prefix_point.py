@@ -1,0 +1,122 @@
+"""Encodes and checks the opaque point of Watch.WatchPrefix (prefix_point.proto).
+
+A point divides the places of a prefix into parts, and has a position for each. It names places as well as
+groups, because after a split or merge the groups alone would not tell which keys a position is about.
+
+Pure. Invariant: only HoldfastError is raised, for any input bytes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange, position
+from holdfast.token import other_origin
+from holdfast.units import EVERYWHERE, Units
+
+from holdfast_node import limits
+from holdfast_node.requests.messages import invalid
+from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
+
+CRC_BYTES: Final = 4
+
+Position = tuple[int, int]
+"""A group, and the last of its revisions that was sent."""
+
+
+class Subject(NamedTuple):
+    """What is watched."""
+
+    cluster_id: str
+    incarnation: int
+    namespace: str
+    prefix: bytes
+    units: Units
+
+    @property
+    def places(self) -> KeyRange:
+        """The range that contains the places of all keys of the prefix."""
+        return self.units.places_of(KeyRange.of_prefix(self.prefix)) or EVERYWHERE
+
+
+def encode(subject: Subject, parts: Sequence[tuple[KeyRange, Position]]) -> bytes:
+    """The point of these parts, which are in order. No parts: a snapshot is incomplete."""
+    point = _without_parts(subject)
+    point.cuts.extend([places.start for places, _ in parts[1:]])
+    point.groups.extend([group for _, (group, _) in parts])
+    point.revisions.extend([revision for _, (_, revision) in parts])
+    return sealed(point.SerializeToString())
+
+
+def sealed(content: bytes) -> bytes:
+    """Appends the checksum."""
+    return content + zlib.crc32(content).to_bytes(CRC_BYTES)
+
+
+def decode(subject: Subject, data: bytes) -> list[tuple[KeyRange, Position]]:
+    """The parts of a point. Raises INVALID, or COMPACTED if only a snapshot can continue from it."""
+    point, ours = _parsed(data), _without_parts(subject)
+    if point.cluster_id != ours.cluster_id:
+        raise _refused(f"is of cluster {point.cluster_id[:80]!r}, this is {ours.cluster_id!r}")
+    if point.subject != ours.subject:
+        raise _refused(f"is not of the prefix {subject.prefix[:40]!r} in namespace {subject.namespace!r}")
+    if other := other_origin("", point.incarnation, "", ours.incarnation):
+        raise _compacted(f"the point is of {other}")
+    if point.units != ours.units:
+        raise created_again(subject.namespace)
+    if not point.groups:
+        raise _compacted("the point is from the middle of a snapshot")
+    if not len(point.cuts) + 1 == len(point.groups) == len(point.revisions) <= limits.WATCHES_PER_STREAM_MAX:
+        raise _damaged()
+    places = subject.places
+    if not all(cut and cut in places and len(cut) <= limits.KEY_BYTES_MAX for cut in point.cuts):
+        raise _damaged()
+    ranges = [KeyRange(*bounds) for bounds in pairwise((places.start, *point.cuts, places.end))]
+    if any(each.is_empty() for each in ranges):
+        raise _damaged()
+    return list(zip(ranges, zip(point.groups, point.revisions, strict=True), strict=True))
+
+
+def created_again(namespace: str) -> HoldfastError:
+    """The error of a watch whose places were computed with other units than the namespace has now."""
+    return _compacted(f"namespace {namespace!r} was dropped and created again")
+
+
+def _compacted(why: str) -> HoldfastError:
+    return error(Reason.COMPACTED, f"{why}; start with a snapshot (or_snapshot)")
+
+
+def _without_parts(subject: Subject) -> PrefixPoint:
+    units = subject.units
+    return PrefixPoint(
+        cluster_id=subject.cluster_id,
+        incarnation=subject.incarnation,
+        subject=hashlib.blake2b(position(subject.namespace, subject.prefix), digest_size=8).digest(),
+        units=b"%b%d" % (units.separator, units.parts) if units.hashed else b"",
+    )
+
+
+def _parsed(data: bytes) -> PrefixPoint:
+    if len(data) > limits.PREFIX_POINT_BYTES_MAX:
+        raise _refused(f"may have {limits.PREFIX_POINT_BYTES_MAX} bytes, this one has {len(data)}")
+    content = data[:-CRC_BYTES]
+    if not content or sealed(content) != data:
+        raise _damaged()
+    try:
+        return PrefixPoint.FromString(content)
+    except DecodeError:
+        raise _damaged() from None
+
+
+def _damaged() -> HoldfastError:
+    return _refused("is damaged, or was not made by WatchPrefix")
+
+
+def _refused(why: str) -> HoldfastError:
+    return invalid("point", f"{why}: send the point of this watch's last response, or none")

@@ -1,0 +1,248 @@
+"""Watch.WatchPrefix on four nodes, so that each shard has a node without a replica."""
+
+from __future__ import annotations
+
+import itertools
+import signal
+import threading
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+
+import grpc
+import holdfast
+import pytest
+from holdfast.v1 import placement_pb2 as pb
+from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
+
+from bench import exposition
+from tests.integration.placement_calls import Placement
+from tests.integration.prefix_client import PrefixClient
+from tests.integration.process_cluster import eventually, running
+from tests.integration.secured_cluster import all_connected
+
+LARGE = 500_000
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("prefix"), nodes=4) as started:
+        yield started
+
+
+@pytest.fixture
+def placement(cluster):
+    cluster.start()
+    all_connected(cluster)
+    with closing(Placement(cluster)) as asked:
+        asked.pause()
+        yield asked
+
+
+@pytest.fixture
+def channels(cluster):
+    """By node. Their windows stay small, so a client that does not read holds up the node."""
+    options = [("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
+    with ExitStack() as stack:
+        yield {
+            number: stack.enter_context(grpc.insecure_channel(node.address, options))
+            for number, node in cluster.nodes.items()
+        }
+
+
+@contextmanager
+def created(cluster, placement, name, shards=0, cuts=(), **settings):
+    """Creates a namespace. Gives an SDK client of it."""
+    request = pb.CreateNamespaceRequest(namespace={"name": name, **settings}, shards=shards, cuts=cuts)
+    placement.patiently("CreateNamespace", request)
+    eventually(lambda: shards_of(placement, name) and placement.everywhere_the_same(), "all nodes know it")
+    with holdfast.connect_blocking(cluster.endpoints, namespace=name, timeout_s=60) as client:
+        yield client
+
+
+def shards_of(placement, namespace):
+    return [shard for shard in placement.shards() if shard.namespace == namespace]
+
+
+def nodes_of(shard):
+    return [replica.node for replica in shard.replicas]
+
+
+def outside(shard):
+    return min({1, 2, 3, 4} - set(nodes_of(shard)))
+
+
+def carry_out(placement, verb, **fields):
+    placement.finish(placement.patiently(verb, getattr(pb, f"{verb}Request")(**fields)).plan.id)
+
+
+def watchers(cluster, shard):
+    """The shard's nodes that serve a watch."""
+    pages = {
+        number: exposition.parsed(cluster.nodes[number].ask("/metrics")[1]) for number in nodes_of(shard)
+    }
+    return [number for number, page in pages.items() if any(page["holdfast_watches"].values())]
+
+
+def parts_of(point):
+    return len(PrefixPoint.FromString(point[:-4]).groups)
+
+
+@contextmanager
+def frozen(*nodes):
+    for node in nodes:
+        node.signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for node in nodes:
+            node.signal(signal.SIGCONT)
+
+
+@contextmanager
+def steady_writes(client):
+    """Writes keys inside and outside of the prefix p/. Gives the values of each one inside, in order."""
+    written, stop = defaultdict(list), threading.Event()
+
+    def write():
+        for count in itertools.count():
+            values = {b"p/%c" % letter: b"%d" % count for letter in b"agntz"}
+            client.put_many({**values, b"o": b"", b"q": b""})
+            for key, value in values.items():
+                written[key].append(value)
+            if stop.wait(0.03):
+                return
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield written
+        finally:
+            stop.set()
+        writer.result()
+
+
+@pytest.mark.parametrize("hashed", [False, True], ids=["ordered", "hashed"])
+def test_each_change_arrives_once_through_a_split_a_move_a_merge_and_a_kill(
+    cluster, placement, channels, hashed
+):
+    """At every node. The killed node's client continues elsewhere, as does one that was away meanwhile."""
+    name = f"reshaped-{int(hashed)}"
+    layout = {"hashed": True, "shards": 2} if hashed else {"cuts": [b"p/m"]}
+    with created(cluster, placement, name, **layout) as client:
+        away, *watches = [
+            PrefixClient(namespace=name, prefix_text="p/").open(channels[number]) for number in (1, *channels)
+        ]
+        for watch in (away, *watches):
+            assert parts_of(watch.take().point) == 2
+        away.close()
+        with steady_writes(client) as written:
+            cut = {"place": b"\x40"} if hashed else {"key": b"p/d"}
+            carry_out(placement, "SplitShard", group=shards_of(placement, name)[0].group, **cut)
+            _, middle, last = shards_of(placement, name)
+            nodes = [outside(last), *nodes_of(last)[1:]]
+            for shard in (middle, last):  # a merge needs both on the same nodes
+                if set(nodes_of(shard)) != set(nodes):
+                    carry_out(placement, "MoveShard", group=shard.group, nodes=nodes)
+            _, middle, last = shards_of(placement, name)
+            carry_out(placement, "MergeShards", group=middle.group, other=last.group)
+            _, last = shards_of(placement, name)
+            victim = nodes_of(last)[0]
+            cluster.nodes[victim].kill()
+            assert watches[victim - 1].end()[0] == "UNAVAILABLE"
+            watches[victim - 1].open(channels[outside(last)])
+            before = len(written[b"p/z"])
+            eventually(lambda: len(written[b"p/z"]) > before + 3, "writes continue")
+        client.put("p/z", "end")
+        written[b"p/z"].append(b"end")
+
+        count = sum(map(len, written.values()))
+        for watch in watches:
+            watch.until(lambda watch=watch: sum(map(len, watch.changes.values())) >= count)
+            assert watch.changes == written
+        assert away.open(channels[outside(last)]).catch_up().changes == written
+        away.until(lambda: parts_of(away.point) == 2)
+
+
+def test_a_stalled_client_holds_no_replica_and_misses_nothing(cluster, placement, channels):
+    """If it stalls until the history is gone, it gets a snapshot or COMPACTED, as it has asked."""
+    with created(cluster, placement, "stalled", replicas=1) as client:
+        (shard,) = shards_of(placement, "stalled")
+        client.put("gone", "soon")
+        near = (
+            PrefixClient(namespace="stalled", or_snapshot=True).open(channels[nodes_of(shard)[0]]).catch_up()
+        )
+        far = PrefixClient(namespace="stalled").open(channels[outside(shard)]).catch_up()
+
+        def stall(numbers):
+            values = [bytes([number]) * LARGE for number in numbers]
+            for value in values:
+                client.put("large", value)
+            eventually(lambda: not watchers(cluster, shard), "the node has paused both watches")
+            return values
+
+        values = stall(range(12))
+        for watch in (near, far):
+            watch.until(lambda watch=watch: len(watch.changes[b"large"]) >= len(values))
+            assert watch.changes == {b"large": values}
+        assert (near.resets, near.table[b"gone"]) == (1, b"soon")
+
+        stall(range(4))
+        client.delete("gone")
+        values = stall(range(4, 40))
+        assert near.until(lambda: near.resets == 2).catch_up().table == {b"large": values[-1]}
+        assert far.end()[0] == "OUT_OF_RANGE"
+        assert far.resets == 0
+
+
+def test_a_snapshot_starts_again_if_a_split_or_the_client_interrupts_it(cluster, placement, channels):
+    """A key that was sent and then deleted does not stay in the client's table."""
+    with created(cluster, placement, "interrupted", replicas=1) as client:
+        (shard,) = shards_of(placement, "interrupted")
+        stored = {b"%02d" % number: bytes(LARGE) for number in range(16)}
+        client.put_many(stored)
+        staying, leaving = (
+            PrefixClient(namespace="interrupted", or_snapshot=True).open(channels[nodes_of(shard)[0]])
+            for _ in range(2)
+        )
+        for watch in (staying, leaving):
+            watch.until(lambda watch=watch: b"00" in watch.table)
+        leaving.close()
+        client.delete("00")
+        del stored[b"00"]
+        carry_out(placement, "SplitShard", group=shard.group, key=b"08")
+
+        for watch in (staying, leaving.open(channels[outside(shard)])):
+            assert (watch.catch_up().resets, watch.table.keys()) == (2, stored.keys())
+
+
+def test_a_frozen_replica_is_left_and_a_node_that_is_cut_off_sends_its_client_away(
+    cluster, placement, channels
+):
+    """Both with a replica of its own and without one."""
+    with created(cluster, placement, "frozen") as client:
+        (shard,) = shards_of(placement, "frozen")
+        far = PrefixClient(namespace="frozen").open(channels[outside(shard)]).catch_up()
+        (serving,) = watchers(cluster, shard)
+        with frozen(cluster.nodes[serving]):
+            client.put("k", "1")
+            assert far.until(lambda: far.table).changes == {b"k": [b"1"]}
+
+        lonely, *others = sorted(nodes_of(shard), key=lambda number: number == serving)
+        near = PrefixClient(namespace="frozen").open(channels[lonely]).catch_up()
+        with frozen(*(cluster.nodes[number] for number in others)):
+            for status, message in (near.end(), far.end()):
+                assert (status, f"no changes of group {shard.group}" in message) == ("UNAVAILABLE", True)
+
+
+@pytest.mark.parametrize("has_replica", [True, False])
+def test_a_node_that_stops_ends_the_call_with_a_retryable_status(cluster, placement, channels, has_replica):
+    """It says why, instead of only closing the connection."""
+    (shard,) = shards_of(placement, "default")
+    number = nodes_of(shard)[0] if has_replica else outside(shard)
+    watch = PrefixClient().open(channels[number]).catch_up()
+
+    assert cluster.nodes[number].stop() == 0
+    status, message = watch.end()
+    assert (status, "shutting down" in message) == ("UNAVAILABLE", True)
+    assert [node.number for node in cluster.nodes.values() if "Traceback" in node.log()] == []

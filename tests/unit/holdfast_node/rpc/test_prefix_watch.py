@@ -1,0 +1,124 @@
+"""Watch.WatchPrefix on one real node. tests/integration/test_prefix_watch.py has several."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import grpc
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import placement_pb2
+from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast.v1.placement_pb2_grpc import PlacementStub
+
+from tests.integration.prefix_client import WITHIN_S, PrefixClient
+from tests.integration.process_cluster import eventually
+from tests.one_node import config_of, led, one_node
+
+
+def on_a_node(folder: Path, scenario: Callable[[grpc.Channel], None], **raw: Any) -> None:
+    async def main() -> None:
+        config = config_of(folder, **raw)
+        async with one_node(config) as own:
+            await led(own)
+            placement: Any = PlacementStub(own)
+            await placement.SetPlanning(placement_pb2.SetPlanningRequest(pause=range(1, 7)))
+            with grpc.insecure_channel(config.address) as channel:
+                await asyncio.to_thread(scenario, channel)
+
+    asyncio.run(main())
+
+
+def put(channel: grpc.Channel, key: str, value: str, namespace: str = "") -> None:
+    request = pb.PutRequest(key=pb.Key(namespace=namespace, key_text=key), value_text=value)
+    CacheStub(channel).Put(request, timeout=WITHIN_S)
+
+
+def create(channel: grpc.Channel, shards: int, **namespace: Any) -> None:
+    stub: Any = PlacementStub(channel)
+    stub.CreateNamespace(placement_pb2.CreateNamespaceRequest(namespace=namespace, shards=shards))
+    request = placement_pb2.GetMapRequest()
+    eventually(
+        lambda: namespace["name"] in {s.namespace for s in stub.GetMap(request).map.shards}, "it exists"
+    )
+
+
+def test_a_snapshot_and_later_changes_cover_64_hashed_shards(tmp_path: Path) -> None:
+    """Also for a prefix inside one unit. A watch ends with its namespace, and so does its point."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        create(channel, 64, name="wide", hashed=True, unit_parts=1, replicas=1)
+        stored = {f"d{number}/k".encode(): b"old" for number in range(40)}
+        for key in (*stored, b"other"):
+            put(channel, key.decode(), "old", "wide")
+        wide = PrefixClient(namespace="wide", prefix=b"d", or_snapshot=True).open(channel).catch_up()
+        unit = PrefixClient(namespace="wide", prefix=b"d7/", or_snapshot=True).open(channel).catch_up()
+        assert (wide.table, unit.table) == (stored, {b"d7/k": b"old"})
+
+        wide.close()
+        for key in stored:
+            put(channel, key.decode(), "new", "wide")
+        assert wide.open(channel).catch_up().changes == {key: [b"new"] for key in stored}
+        assert wide.resets == 1
+
+        PlacementStub(channel).DeleteNamespace(
+            placement_pb2.DeleteNamespaceRequest(name="wide", confirm="wide")
+        )
+        assert (wide.end()[0], unit.end()[0], unit.changes) == ("NOT_FOUND", "NOT_FOUND", {b"d7/k": [b"new"]})
+        create(channel, 1, name="wide", hashed=True, unit_parts=1, replicas=1)
+        assert (wide.open(channel).catch_up().resets, wide.table) == (2, {})
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_options_shape_the_events_and_the_point_advances_without_events(tmp_path: Path) -> None:
+    """Otherwise changes of other keys would push a quiet prefix's point out of the history."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        put(channel, "p/k", "1")
+        full = PrefixClient(prefix_text="p/", text=True, with_previous=True).open(channel).catch_up()
+        bare = PrefixClient(prefix=b"p/", keys_only=True).open(channel).catch_up()
+        put(channel, "p/k", "2")
+        (event,), (key,) = (
+            next(filter(None, (each.events for each in iter(w.take, None)))) for w in (full, bare)
+        )
+        assert (event.key_text, event.value_text, event.previous_text) == ("p/k", "2", "1")
+        assert [field.name for field, _ in key.ListFields()] == ["kind", "key", "revision"]
+
+        before = full.point
+        put(channel, "elsewhere", "")
+        assert full.until(lambda: full.point != before).changes == {b"p/k": [b"2"]}
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_a_wrong_request_is_refused_with_its_cause(tmp_path: Path) -> None:
+    """Also with or_snapshot, which must not hide a mistake."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        point = PrefixClient(prefix=b"a").open(channel).take().point
+        for fields, status, cause in (
+            ({"prefix": b"a", "prefix_text": "a"}, "INVALID_ARGUMENT", "prefix_text excludes prefix"),
+            ({"prefix_text": "a" * 1025}, "INVALID_ARGUMENT", "this one has 1025"),
+            ({"namespace": "No name"}, "INVALID_ARGUMENT", "not a valid name"),
+            ({"namespace": "absent"}, "NOT_FOUND", "'absent'"),
+            ({"prefix": b"b", "point": point}, "INVALID_ARGUMENT", "point is not of the prefix b'b'"),
+            ({"point": b"garbage"}, "INVALID_ARGUMENT", "point is damaged"),
+        ):
+            watch = PrefixClient(or_snapshot=True, **fields)
+            watch.point = watch.request.pop("point", b"")
+            found, message = watch.open(channel).end()
+            assert (found, cause in message, watch.resets) == (status, True, 0), message
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_it_needs_nodes_that_answer_probes(tmp_path: Path) -> None:
+    """Without proofs it could neither catch up nor notice a replica that is cut off."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        assert "needs a finished upgrade" in PrefixClient().open(channel).end()[1]
+
+    on_a_node(tmp_path, scenario, initial_level=2)
