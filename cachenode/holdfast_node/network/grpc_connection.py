@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import math
 from functools import partial
 from typing import Final, Protocol
 
@@ -24,6 +26,8 @@ AUTHORIZATION_BYTES_MAX: Final = 512
 """No API token is longer, so the rest is not kept."""
 ENCODING_BYTES_MAX: Final = 32
 """The same for the name of a compression."""
+PONG_S: Final = 0.005
+"""The answer to a ping waits this long for a response to leave with. grpc-go pings after nearly every one."""
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 
 
@@ -53,6 +57,7 @@ class GrpcConnection:
         "_caller",
         "_is_flush_due",
         "_is_leaving",
+        "_is_pong_due",
         "_socket",
         "blocked",
         "h2",
@@ -67,7 +72,7 @@ class GrpcConnection:
         self.blocked: set[GrpcCall] = set()
         self.held_bytes = 0
         self._socket = socket
-        self._is_flush_due = self._is_leaving = self.is_uploading = False
+        self._is_flush_due = self._is_pong_due = self._is_leaving = self.is_uploading = False
         # The latest caller. Only who it is is kept: its rights are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
@@ -85,8 +90,12 @@ class GrpcConnection:
         if h2.is_over:
             return
         try:
+            before = h2.unsolicited if h2.is_open else math.inf
             if h2.receive(data) or h2.is_over:
-                self.flush_soon()
+                if h2.unsolicited > before and not (self.is_uploading or h2.is_over):
+                    self._flush_later()
+                else:
+                    self.flush_soon()
             if h2.unsolicited > limits.PINGS_MAX:
                 raise h2.broken("too_many_pings", ENHANCE_YOUR_CALM)  # gRPC clients know this text
         except BrokenError as problem:
@@ -153,6 +162,16 @@ class GrpcConnection:
         if not self._is_flush_due:
             self._is_flush_due = True
             self.port.calls.flush_soon(self)
+
+    def _flush_later(self) -> None:
+        if not self._is_pong_due:
+            self._is_pong_due = True
+            asyncio.get_running_loop().call_later(PONG_S, self._send_pong)
+
+    def _send_pong(self) -> None:
+        self._is_pong_due = False
+        if self.h2.has_output:
+            self.flush_soon()
 
     def flush(self) -> None:
         """Sends what the client's windows and its socket have room for."""

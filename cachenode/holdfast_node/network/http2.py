@@ -83,6 +83,10 @@ class Http2:
         self._handle_events()
         return bool(self._h2.want_write)
 
+    @property
+    def has_output(self) -> bool:
+        return not self.is_over and bool(self._h2.want_write)
+
     def broken(self, why: str, code: int) -> BrokenError:
         """The error whose farewell is a GOAWAY with this code."""
         text = why.encode()[:200]

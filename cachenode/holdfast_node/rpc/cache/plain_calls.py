@@ -39,6 +39,11 @@ ROWS_MIN: Final = 3
 """Fewer are cheaper as operations of their own."""
 ROWS_MAX: Final = 128
 VALUE_BYTES_MAX: Final = 4096  # of a put; the rows then fit into one operation
+COLLECT_S: Final = 0.005
+"""While columns are under way, new rows wait for their answer, at most this long.
+
+An operation costs the nodes as much as twenty rows, so a busy node does more with fewer and larger ones.
+"""
 _REST_BYTES_MAX: Final = 16  # of the fields of a Get after its key
 # Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
 _FIRST, _KEY, _KEY_TEXT = 0x0A, 0x12, 0x1A
@@ -70,6 +75,8 @@ class _PlainCalls(ABC):
         self._loop = asyncio.get_running_loop()
         # By namespace, by what else the rows of an operation share, and by caller.
         self._rows: dict[tuple[Any, Any, object], list[Row]] = {}
+        self._under_way = 0
+        self._timer: asyncio.Handle | None = None
 
     @abstractmethod
     def _prefixes(self, rights: KeyRights, namespace: str) -> tuple[bytes, ...]:
@@ -80,12 +87,13 @@ class _PlainCalls(ABC):
         """Starts the operation for the rows of one shard."""
 
     def _begin(self, shared: tuple[Any, Any, object], row: Row, general: General) -> None:
-        if not self._rows:
-            self._loop.call_soon(self._flush, general)
+        if self._timer is None:
+            later = partial(self._loop.call_later, COLLECT_S) if self._under_way else self._loop.call_soon
+            self._timer = later(self._flush, general)
         self._rows[shared] = [row]
 
     def _flush(self, general: General) -> None:
-        collected, self._rows = self._rows, {}
+        collected, self._rows, self._timer = self._rows, {}, None
         for (name, shared, _), rows in collected.items():
             if len(rows) < ROWS_MIN or self._context.feature_level < COLUMNS_LEVEL:
                 _each(rows, general)
@@ -122,7 +130,11 @@ class _PlainCalls(ABC):
         return list(found.items())
 
     def _submit(
-        self, asked: Asked, rows: list[Row], done: Callable[[Answered | HoldfastError], None]
+        self,
+        asked: Asked,
+        rows: list[Row],
+        general: General,
+        done: Callable[[Answered | HoldfastError], None],
     ) -> None:
         """The operation has the earliest deadline of its rows. The others then go on alone."""
         first = min([row[2] for row in rows], key=attrgetter("deadline"))
@@ -131,12 +143,18 @@ class _PlainCalls(ABC):
 
         def ended(found: Answered | HoldfastError) -> None:
             together.end()
+            self._under_way -= 1
+            if self._timer is not None and not self._under_way:
+                self._timer.cancel()
+                self._timer = self._loop.call_soon(self._flush, general)
             done(found)
 
         try:
             self._gateway.submit(asked, together, ended)
         except HoldfastError as refusal:
             done(refusal.with_traceback(None))
+        else:
+            self._under_way += 1
 
 
 class PlainGets(_PlainCalls):
@@ -176,7 +194,7 @@ class PlainGets(_PlainCalls):
             _each(rows, general)
             return
         operation = pb.Operation(get_many=pb.GetMany(keys=[row[0] for row in rows], get=get))
-        self._submit(Asked(namespace, operation), rows, partial(self._answer, rows, general))
+        self._submit(Asked(namespace, operation), rows, general, partial(self._answer, rows, general))
 
     def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
         if isinstance(found, HoldfastError):
@@ -268,7 +286,7 @@ class PlainPuts(_PlainCalls):
         operation = pb.Operation(sequence=sequences[0], put_many=columns)
         asked = Asked(namespace, operation, session or gateway.session, b"", answered_below, is_once=True)
         own = None if session else (sequences, not_afters)
-        self._submit(asked, rows, partial(self._answer, rows, own, general))
+        self._submit(asked, rows, general, partial(self._answer, rows, own, general))
 
     def _answer(
         self,
