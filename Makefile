@@ -65,7 +65,7 @@ chaos-fleet: setup ## device documents under the same faults and moves, on four 
 	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
-bench: setup ## measure beside etcd and Redis, about 15 min (needs Go), or BEFORE=COMMIT (ROWS=put-256,...; ARGS=--help)
+bench: setup ## measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=COMMIT (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)

@@ -1,7 +1,7 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row, and checks the targets.
 
-    python -m bench                         all rows, about a quarter of an hour; writes .cache/bench
-    python -m bench --rows put-256,lget-1   some rows; only prints
+    python -m bench                         all rows, about 25 minutes; writes .cache/bench
+    python -m bench --rows unary,put-256    some rows; only prints. `unary`: all rows that start with it
     python -m bench --smoke                 all rows for a moment each: tests the program, not the speed
     python -m bench --before COMMIT         compares with an earlier commit instead of the peers
 
@@ -37,6 +37,7 @@ from bench import (
     mixed_row,
     rate_rows,
     redis_row,
+    unary_rows,
 )
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
@@ -47,6 +48,7 @@ from bench.targets import ROWS
 Measuring = Callable[[Bench], RowResult]
 
 SINGLE: dict[str, Measuring] = {
+    **{row: partial(unary_rows.secured, row=row) for row in unary_rows.SECURED},
     **{row: partial(rate_rows.against_etcd, row=row) for row in rate_rows.PAIRINGS},
     "sget-256": rate_rows.sessions,
     blocking_row.ROW: blocking_row.beside_async,
@@ -54,6 +56,11 @@ SINGLE: dict[str, Measuring] = {
     idle_row.ROW: idle_row.idle,
     redis_row.ROW: redis_row.beside,
 }
+SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
+    **dict.fromkeys(unary_rows.PAIRED, unary_rows.against_etcd),
+    **dict.fromkeys(million_rows.ROWS, million_rows.million),
+}
+"""Rows with the same function share their clusters."""
 ALL = (*ROWS, redis_row.ROW)
 
 
@@ -65,7 +72,7 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
         if row not in rows or row in done:
             continue
         began, stolen = time.monotonic(), StealMeter()
-        together = [each for each in million_rows.ROWS if each in rows] if row in million_rows.ROWS else [row]
+        together = [each for each in ALL if each in rows and SHARED.get(each, each) == SHARED.get(row, row)]
         print(f"--- {', '.join(together)}", flush=True)
         made = attempted(bench, together)
         for result in made:
@@ -79,8 +86,8 @@ def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
 def attempted(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     """Measures rows that share a cluster. If one fails, its error is reported and the other rows continue."""
     try:
-        if rows[0] in million_rows.ROWS:
-            return million_rows.million(bench, rows)
+        if rows[0] in SHARED:
+            return SHARED[rows[0]](bench, rows)
         return [SINGLE[row](bench) for row in rows]
     except Exception as problem:  # noqa: BLE001 - any error: the other rows must not be lost
         traceback.print_exc()
@@ -101,13 +108,16 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--generators", type=int, default=1, help="processes that generate our load")
     parser.add_argument("--mixed-rate", type=float, default=Bench.mixed_rate)
     parser.add_argument("--mixed-seconds", type=float, default=Bench.mixed_seconds)
+    parser.add_argument("--secured-seconds", type=float, default=Bench.secured_seconds)
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies keys and times of big rows")
     parser.add_argument("--smoke", action="store_true", help="very short; the figures mean nothing")
     parser.add_argument("--evidence", action="store_true", help="write .cache/bench/bench.* in any case")
     parser.add_argument("--folder", type=Path, default=ROOT / ".cache", help="holds the data of both sides")
     options = parser.parse_args(arguments)
     available = earlier.ROWS if options.before else ALL
-    options.rows = [row for row in options.rows.split(",") if row] or list(available)
+    names = [name for name in options.rows.split(",") if name] or available
+    groups = ([row for row in available if row.startswith(f"{name}-")] or [name] for name in names)
+    options.rows = [row for group in groups for row in group]
     unknown = set(options.rows) - set(available)
     if unknown:
         parser.error(f"unknown row: {', '.join(sorted(unknown))}; available are {', '.join(available)}")
@@ -129,11 +139,19 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
         generators=options.generators,
         mixed_rate=options.mixed_rate,
         mixed_seconds=options.mixed_seconds,
+        secured_seconds=options.secured_seconds,
         scale=options.scale,
     )
     if options.smoke:
         return replace(
-            bench, rounds=1, seconds=1.0, warmup=0.5, mixed_seconds=2.0, mixed_rate=4_000, scale=0.02
+            bench,
+            rounds=1,
+            seconds=1.0,
+            warmup=0.5,
+            mixed_seconds=2.0,
+            mixed_rate=4_000,
+            secured_seconds=1.0,
+            scale=0.02,
         )
     return bench
 
@@ -141,6 +159,7 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
 def is_complete(options: argparse.Namespace, results: Sequence[RowResult]) -> bool:
     """Whether the results may be published: every row was measured, and nothing was scaled down."""
     whole = options.scale >= 1 and options.mixed_seconds >= Bench.mixed_seconds
+    whole &= options.secured_seconds >= Bench.secured_seconds
     shown = {result.row for result in results if not result.skipped}
     return not options.smoke and whole and set(ROWS) <= shown
 

@@ -43,6 +43,7 @@ class Bench:
     generators: int = 1
     mixed_rate: float = 36_000
     mixed_seconds: float = 60.0
+    secured_seconds: float = 120.0
     scale: float = 1.0
 
     def say(self, text: str) -> None:
@@ -79,6 +80,11 @@ class Bench:
             ) as side,
         ):
             yield side
+
+    @contextmanager
+    def secured(self) -> Iterator[tuple[Holdfast, dict[str, str]]]:
+        with self._home() as home, holdfast_side.secured(home) as side_and_credentials:
+            yield side_and_credentials
 
     @contextmanager
     def etcd(self) -> Iterator[Etcd]:

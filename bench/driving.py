@@ -1,7 +1,7 @@
 """Runs load generators: starts them together, reads their results, and measures the CPU time of all
 processes.
 
-Our generators and peerload use the same protocol on stdin and stdout, so the same code runs and measures both
+Our generators and goload use the same protocol on stdin and stdout, so the same code runs and measures both
 sides. It also computes the percentiles, from the raw samples of both.
 """
 

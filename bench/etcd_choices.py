@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench import etcd_side, spread
 from bench.driving import ROOT
-from bench.etcd_side import Asked
+from bench.go_driver import Asked
 from bench.rate_rows import MANY, PAIRINGS
 
 ROUNDS = 3
@@ -33,7 +33,7 @@ def main() -> None:
                 row, conns, to_all = choice
                 asked = Asked(PAIRINGS[row].asked.load, MANY, conns, to_all)
                 first = not number and choice == CHOICES[0]
-                rates[choice].append(etcd.run(asked, SECONDS, WARMUP, fill=first).rate)
+                rates[choice].append(etcd.call(asked, SECONDS, WARMUP, fill=first).rate)
     for (row, conns, to_all), found in rates.items():
         taken = PAIRINGS[row].asked
         mark = " <- taken" if (taken.conns, taken.to_all) == (conns, to_all) else ""

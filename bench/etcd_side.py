@@ -9,30 +9,16 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from holdfast_chaos.cluster.layout import free_ports
 
-from bench import peer_driver
-from bench.driving import Run, drive
-from bench.load import KEYS, VALUE_BYTES
-from bench.peer_driver import PeerAbsentError
+from bench import go_driver
+from bench.driving import Run
+from bench.go_driver import Asked, PeerAbsentError
 from tests.integration.process_cluster import eventually
 
 MEMBERS = 3
-
-
-class Asked(NamedTuple):
-    """How etcd is used. to_all: requests go to all members in turn; otherwise only to the leader.
-
-    Each row uses what was faster for etcd on the machine on which the rows were written.
-    """
-
-    load: str
-    callers: int
-    conns: int
-    to_all: bool
-    batch: int = 1
 
 
 class Etcd:
@@ -75,22 +61,11 @@ class Etcd:
             for number, process in enumerate(self._processes)
         }
 
-    def run(self, asked: Asked, seconds: float, warmup: float, *, fill: bool = True) -> Run:
+    def call(self, asked: Asked, seconds: float, warmup: float, *, fill: bool = True) -> Run:
         """Runs one measurement."""
         ports = self._ports if asked.to_all else [self._ports[self.leader()]]
-        start = peer_driver.commands(
-            asked.load,
-            ",".join(f"127.0.0.1:{port}" for port in ports),
-            callers=asked.callers,
-            conns=min(asked.conns, asked.callers),
-            seconds=seconds,
-            warmup=warmup,
-            keys=KEYS,
-            value_bytes=VALUE_BYTES,
-            fill=fill,
-            batch=asked.batch,
-        )
-        return drive(start, 1, self.pids())
+        addresses = [f"127.0.0.1:{port}" for port in ports]
+        return go_driver.run(asked, addresses, self.pids(), seconds=seconds, warmup=warmup, fill=fill)
 
 
 @contextmanager
@@ -98,7 +73,7 @@ def running(home: Path) -> Iterator[Etcd]:
     """Runs a fresh cluster, and stops it at the end. Raises PeerAbsentError."""
     program = shutil.which("etcd")
     if program is None:
-        raise PeerAbsentError(f"etcd is not installed: {peer_driver.PACKAGES}")
+        raise PeerAbsentError(f"etcd is not installed: {go_driver.PACKAGES}")
     ports = free_ports(2 * MEMBERS)
     clients, peers = ports[:MEMBERS], ports[MEMBERS:]
     cluster = ",".join(f"m{n}=http://127.0.0.1:{peers[n]}" for n in range(MEMBERS))

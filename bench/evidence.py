@@ -24,7 +24,8 @@ METHOD = (
     " keys. The sides alternate (ours, theirs, ours, ...) and never run at the same time; each round uses a"
     " fresh cluster after a warm-up. Figures are medians (minimum..maximum); ratios are ours / theirs, pair"
     " by pair. Rows with a peer are closed loop; mixed-36k is open loop and measures latency from the time at"
-    " which a request was due. etcd's load comes from one compiled process with up to 16 connections. Our"
+    " which a request was due. One Go program makes the calls of the unary and secured rows, and all calls"
+    " of etcd, over up to 16 connections to a server. The unary rows of a round share its cluster. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 20 000."
 )
 
@@ -63,7 +64,7 @@ def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
             f"Written by `make bench` at {environment_of(facts)}. System load before the run:"
             f" {facts['machine']['load_before']}, after it: {how['load_after']}."
         ),
-        METHOD + f" Our load comes from {how['generators']} SDK process(es), that of mixed-36k from a gateway"
+        METHOD + f" Our other rows use {how['generators']} SDK process(es), and mixed-36k a gateway"
         f" that collects requests for {1e3 * PACK_S:g} ms.",
         "![ratios and latencies](bench.svg)",
         table(results),

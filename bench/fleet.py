@@ -1,4 +1,8 @@
-"""Measures device documents: `python -m bench.fleet return|memory [--devices N]`.
+"""Measures devices: `python -m bench.fleet return|idle|memory`.
+
+    return    a fleet returns at once; with --tls, each device makes a handshake of its own
+    idle      what an idle gRPC connection costs a node
+    memory    what a document costs a replica
 
 The documents are made by the product's code and written as keys, which is many times faster than Update.
 """
@@ -6,29 +10,35 @@ The documents are made by the product's code and written as keys, which is many 
 from __future__ import annotations
 
 import argparse
-import json
-import subprocess
+import os
 import tempfile
+import threading
 import time
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import holdfast
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.patches import dumps
+from holdfast_chaos.cluster import releases
 from holdfast_cli.devices.fleet import SETTINGS
 
-from bench import holdfast_side, percentiles
+from bench import driving, go_driver, holdfast_side, percentiles, spread
+from bench.bench import exit_on_sigterm
 from bench.holdfast_side import Holdfast, elections
-from bench.processes import CpuMeter, StealMeter, peak_rss_bytes, rss_bytes
+from bench.processes import CpuMeter, StealMeter, children, peak_rss_bytes, rss_bytes
 from bench.quiet import wait
-from tests.integration.example_programs import compile_go
 from tests.integration.process_cluster import ProcessCluster
-from tests.integration.secured_cluster import command
+from tests.integration.secured_cluster import SecuredCluster, all_connected, command
 
 BATCH, PEAK_DEVICES, WINDOW_S = 1000, 10_000, 5
+SHARED_CONNS = 100
+"""To each node."""
+DEADLINE_S, IDLE_S = 120, 5
 TEN = {name: values[0] for name, values in SETTINGS.items()}
 LABELS = {
     "site": "oslo", "floor": "3", "room": "312", "model": "lamp-2", "vendor": "acme", "owner": "facilities",
@@ -37,22 +47,58 @@ LABELS = {
 MISSED = {"brightness": 80}
 
 
+class Fleet(NamedTuple):
+    """A cluster for devices. ports: the addresses that they call. tls: goload's flags."""
+
+    name: str
+    side: Holdfast
+    client: holdfast.BlockingClient
+    ports: list[str]
+    tls: dict[str, str]
+
+    def pids(self) -> dict[str, int]:
+        """In earlier commits, the device port of a node is a child process."""
+        nodes = {f"node {node.number}": node.pid for node in self.side.nodes}
+        return nodes | {f"{name}'s port": child for name, pid in nodes.items() for child in children(pid)}
+
+    def goload(self, load: str, **flags: object) -> list[str]:
+        return go_driver.command(load, self.ports, deadline=DEADLINE_S, **self.tls, **flags)
+
+
+@contextmanager
+def running(name: str, home: Path, environment: dict[str, str], options) -> Iterator[Fleet]:
+    with closing((SecuredCluster if options.tls else ProcessCluster)(home)) as cluster:
+        cluster.environment |= environment
+        ports = cluster.endpoints.split(",") if options.main_port else cluster.add_device_ports()
+        cluster.start(init=True)
+        all_connected(cluster)
+        command(cluster, f"plan pause balance {' '.join(holdfast_side.PAUSED)}")  # each would begin a term
+        command(cluster, "namespace create fleet --hashed --noevict --shards 3 --budget 1GiB")
+        tls = cluster.nodes[1].tls
+        flags = {"ca": tls.ca, "cert": tls.cert, "key": tls.key} if tls else {}
+        with holdfast.connect_blocking(
+            cluster.endpoints, namespace="fleet", timeout_s=120, tls=tls
+        ) as client:
+            yield Fleet(name, Holdfast(cluster, 1), client, ports, flags)
+
+
 def patched(document: Document, **given) -> Document:
     for name, patch in given.items():
         document.section(name).patch(patch, document.now_ms, replace=False)
     return document
 
 
-def filled(client: holdfast.BlockingClient, count: int, value: bytes):
-    """Yields the name and revision of each device, in batches."""
+def filled(client: holdfast.BlockingClient, count: int, value: bytes) -> list[str]:
+    """Gives all devices this document. Returns their names."""
+    names = [f"lamp-{n:07}" for n in range(count)]
     for first in range(0, count, BATCH):
-        names = [f"lamp-{n:07}" for n in range(first, min(count, first + BATCH))]
-        written = client.put_many(dict.fromkeys(names, value))
-        yield [(name, result.revision) for name, result in zip(names, written, strict=True)]
+        client.put_many(dict.fromkeys(names[first : first + BATCH], value))
+    return names
 
 
-def memory(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
+def memory(fleet: Fleet, options) -> None:
     """The document is that of a real device: created, synced, and three times changed and reported."""
+    side, client = fleet.side, fleet.client
     client.devices.update("model", TEN, labels=LABELS)
     point = client.devices.sync("model", None, TEN).point
     for name in [*SETTINGS][:3]:
@@ -63,62 +109,115 @@ def memory(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
     del document.record.receipts[:-2]  # the others are more than a minute old in real life
     size = sum(len(dumps(document.values(name))) for name in SECTIONS)
     before = [rss_bytes(node.pid) for node in side.nodes]
-    for _ in filled(client, count, document.encoded()):
-        pass
+    filled(client, count, document.encoded())
     side.come_to_rest()
     assert client.devices.get(f"lamp-{count - 1:07}").labels == LABELS
     grown = [round((rss_bytes(node.pid) - at) / count) for node, at in zip(side.nodes, before, strict=True)]
-    print(f"JSON {size} B, stored {len(document.encoded())} B, allowed {1.5 * size + 200:.0f} B")
+    print(
+        f"{fleet.name}: JSON {size} B, stored {len(document.encoded())} B, allowed {1.5 * size + 200:.0f} B"
+    )
     print(f"growth of each node's RSS, per device: {grown} B")
 
 
-def returning(side: Holdfast, client: holdfast.BlockingClient, options) -> None:
-    home, now_ms, lines = side.cluster.home, int(1000 * time.time()), []
-    compile_go(home, Path(__file__).with_name("fleetload"))
+def idle(fleet: Fleet, options) -> None:
+    """Connections to the first node, each after one health check."""
+
+    def connected(count: int):
+        return driving.warm(lambda *_: fleet.goload("idle", conns=count), 1)
+
+    count = options.devices or 10_000
+    with connected(1):  # allocates what the first call needs, which is not the cost of connections
+        pids = {name: pid for name, pid in fleet.pids().items() if name.startswith("node 1")}
+        empty, terms = sum(map(rss_bytes, pids.values())), fleet.side.terms()
+    with connected(count):
+        meter = CpuMeter(pids)
+        wait(IDLE_S)
+        share, full = sum(meter.seconds().values()) / IDLE_S, sum(map(rss_bytes, pids.values()))
+        files = sum(len([*Path(f"/proc/{pid}/fd").iterdir()]) for pid in pids.values())
+    print(
+        f"{fleet.name}: {count} idle connections, {(full - empty) / count / 1000:.1f} KB each;"
+        f" {full // 10**6} MB in all, {files} open files, {share:.1%} of a core;"
+        f" elections {elections(terms, fleet.side.terms())}"
+    )
+
+
+def left_behind(fleet: Fleet, options) -> list[str]:
+    """Writes documents with one change that their devices have missed. Returns goload's line for each."""
     settings = {name + "_2345"[n].strip("_"): value for n in range(5) for name, value in TEN.items()}
     settings = dict([*settings.items()][: options.fields])
+    print(f"desired {len(dumps(settings))} B, whole document {len(dumps(settings) * 2 + dumps(LABELS))} B")
+    now_ms = int(1000 * time.time())
     value = patched(
         Document("", b"", 0, now_ms), desired=settings, reported=settings, labels=LABELS
     ).encoded()
-    for batch in filled(client, options.devices or 100_000, value):
-        documents = [Document(name, value, revision, now_ms) for name, revision in batch]
-        lines += [f"{d.device} {d.changes('desired', '')['point']} {dumps(MISSED)}\n" for d in documents]
-        client.put_many({each.device: patched(each, desired=MISSED).encoded() for each in documents})
-    side.come_to_rest()
+    # All devices know revision 1, so one value serves for all. The first batch raises each shard above it.
+    filled(fleet.client, BATCH, value)
+    known, changed = (Document("", value, 1, now_ms) for _ in range(2))
+    count = options.devices or (10_000 if options.tls else 100_000)
+    lines, missed = [], dumps(MISSED)
+    for name in filled(fleet.client, count, patched(changed, desired=MISSED).encoded()):
+        known.device = name
+        lines.append(f"{name} {known._point('desired')} {missed}\n")
+    fleet.side.come_to_rest(calm_s=1)
+    return lines
 
-    pids = side.pids()
 
-    def run(devices: list[str], *flags: str) -> float:
-        words = ["env", "GOMAXPROCS=1", "GOGC=400", home / "bin/fleetload", *flags, options.ports]
-        terms, meter, stolen = side.terms(), CpuMeter(pids), StealMeter()
-        with ThreadPoolExecutor() as pool:
-            load = pool.submit(subprocess.check_output, words, input="".join(devices), text=True)
-            calls = {
-                "put": lambda: client.put("other", "x"),
-                "devices.get": lambda: client.devices.get("none"),
-            }
-            others = {name: pool.submit(times_ms, call, load.done) for name, call in calls.items()}
-        counts, ends = json.loads(load.result()).values()
-        windows, rate = Counter(int(at / WINDOW_S) for at in ends), len(ends) / ends[-1]
-        sizes = [round(counts.pop(f"{part} bytes") / len(ends)) for part in ("request", "response")]
-        print(f"{' '.join(flags) or 'at once'}: {len(ends)} in {ends[-1]:.1f} s, {rate:.0f}/s; {counts}")
-        print(f"  by {WINDOW_S} s: {[windows[n] // WINDOW_S for n in range(max(windows) + 1)]}")
-        print(f"  bytes {sizes}; elections {elections(terms, side.terms())};", end=" ")
-        print(f"nodes {sum(meter.seconds().values()) / len(ends) * 1e6:.0f} us a sync;", end=" ")
-        print(f"{stolen}; others, ms:")
-        for name, found in others.items():
-            took = sorted(ms for window in found.result() for ms in window)
-            p50, p99 = (percentiles.at(took, point) for point in (50, 99))
-            print(f"  {name}: p50 {p50}, p99 {p99}; longest by {WINDOW_S} s: {[*map(max, found.result())]}")
-        return rate
+def returned(fleet: Fleet, lines: list[str], **flags: object) -> float:
+    """Lets these devices sync, while others call too. Prints what happened, and returns syncs a second."""
+    side, client, is_over = fleet.side, fleet.client, threading.Event()
+    (devices := side.cluster.home / "devices").write_text("".join(lines))
+    words = fleet.goload("fleet", devices=devices, conns=0 if fleet.tls else SHARED_CONNS, **flags)
+    calls = {"put": lambda: client.put("other", "x"), "devices.get": lambda: client.devices.get("none")}
+    terms, stolen, others = side.terms(), StealMeter(), {}
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        stack.callback(is_over.set)
+        run = driving.drive(
+            lambda _, samples: [*words, f"-samples={samples}"],
+            count=1,
+            pids=fleet.pids(),
+            meanwhile=lambda: others.update(
+                {n: pool.submit(times_ms, calls[n], is_over.is_set) for n in calls}
+            ),
+            environment={**os.environ, "GOMAXPROCS": "1"},
+        )
+    counts, windows = run.said[0]["counts"], Counter(int(at / WINDOW_S) for at in run.samples)
+    sizes = [round(counts.pop(f"{part} bytes") / run.operations) for part in ("request", "response")]
+    devices_us = run.cpu_us.pop("generator")
+    nodes_us = sum(run.cpu_us.values())
+    print(f"{fleet.name}, {flags}: {run.operations} in {run.seconds:.1f} s, {run.rate:.0f} syncs/s")
+    print(
+        f"  failures {run.errors}; elections {elections(terms, side.terms())}; {counts}",
+        run.said[0]["last_error"],
+    )
+    print(f"  a second, by {WINDOW_S} s: {[windows[n] // WINDOW_S for n in range(max(windows) + 1)]}")
+    print(f"  a sync: bytes {sizes}, nodes {nodes_us:.0f} us, devices {devices_us:.0f} us; {stolen}")
+    for name, found in others.items():
+        took = sorted(ms for window in found.result() for ms in window)
+        p50, p99 = (percentiles.at(took, point) for point in (50, 99))
+        longest = [*map(max, found.result())]
+        print(
+            f"  {len(took)} of {name}, ms: p50 {p50}, p99 {p99}; longest by {WINDOW_S} s: {longest}",
+            flush=True,
+        )
+    return run.rate
 
-    print(f"desired {len(dumps(settings))} B, whole document {len(dumps(settings) * 2 + dumps(LABELS))} B")
-    peaks = [run(lines[:PEAK_DEVICES], "-window=256")]
+
+def returning(fleets: list[Fleet], options) -> None:
+    """Measures the clusters one after the other. The one that goes first changes with each round."""
+    lines = {fleet.name: left_behind(fleet, options) for fleet in fleets}
     for jitter in options.jitter:
-        rate = run(lines, *[f"-jitter={jitter}s"] * bool(jitter))
-        peaks.append(run(lines[:PEAK_DEVICES], "-window=256"))
-        print(f"share of the peak before and after: {2 * rate / sum(peaks[-2:]):.2f}")
-    print("most memory, MB:", {name: peak_rss_bytes(pid) // 10**6 for name, pid in pids.items()})
+        rates = defaultdict(list)
+        for number in range(options.rounds):
+            for fleet in fleets[:: -1 if number % 2 else 1]:
+                rates[fleet.name].append(rate := returned(fleet, lines[fleet.name], jitter=jitter))
+                if options.peak:
+                    peak = returned(fleet, lines[fleet.name][:PEAK_DEVICES], window=256)
+                    print(f"share of the peak: {rate / peak:.2f}")
+        if options.before:
+            print(f"syncs a second, now / before: {spread.of_ratios(rates['now'], rates['before'])}")
+    for fleet in fleets:
+        peaks = {name: peak_rss_bytes(pid) // 10**6 for name, pid in fleet.pids().items()}
+        print(f"{fleet.name}, most memory, MB: {peaks}")
 
 
 def times_ms(call, is_over) -> list[list[int]]:
@@ -140,23 +239,48 @@ def times_ms(call, is_over) -> list[list[int]]:
     return [window for _, window in sorted(took.items())]
 
 
-def main() -> None:
-    parts = {"return": returning, "memory": memory}
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=parts)
-    parser.add_argument("--devices", type=int)
-    parser.add_argument("--fields", type=int, default=20, choices=range(10, 51, 10), help="of return")
-    parser.add_argument("--jitter", type=int, nargs="*", default=[0], help="seconds; a run for each")
+def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.fleet",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("part", choices=("return", "idle", "memory"))
+    parser.add_argument(
+        "--devices", type=int, help="default: 100000; with --tls or idle 10000; memory 1000000"
+    )
+    parser.add_argument("--tls", action="store_true", help="mutual TLS, and a connection for each device")
     parser.add_argument("--main-port", action="store_true", help="without `device_port`")
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, closing(ProcessCluster(Path(folder))) as cluster:
-        options.ports = cluster.endpoints if options.main_port else ",".join(cluster.add_device_ports())
-        cluster.start(init=True)
-        side = Holdfast(cluster, 1)
-        command(cluster, f"plan pause balance {' '.join(holdfast_side.PAUSED)}")  # each would begin a term
-        command(side.cluster, "namespace create fleet --hashed --noevict --shards 3 --budget 1GiB")
-        with holdfast.connect_blocking(side.endpoints, namespace="fleet", timeout_s=120) as client:
-            parts[options.part](side, client, options)
+    parser.add_argument("--before", metavar="COMMIT", help="also measure the nodes of this commit")
+    group = parser.add_argument_group("of return")
+    group.add_argument("--rounds", type=int, default=1, help="returns to each cluster")
+    group.add_argument(
+        "--fields", type=int, default=20, choices=range(10, 51, 10), help="settings of a device"
+    )
+    group.add_argument("--jitter", type=int, nargs="*", default=[0], help="seconds; a run for each")
+    group.add_argument("--peak", action="store_true", help="compare each return with 256 devices at a time")
+    options = parser.parse_args(arguments)
+    if options.before and not releases.exists(options.before):
+        parser.error(f"this checkout has no commit {options.before}: see `git log`, or fetch it")
+    return options
+
+
+def main() -> None:
+    options = options_of()
+    exit_on_sigterm()
+    if options.part != "memory":
+        go_driver.built()
+    with ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        sides = {"now": {}}
+        if options.before:
+            sides["before"] = releases.extract(options.before, home / "commit")
+        fleets = [stack.enter_context(running(name, home / name, sides[name], options)) for name in sides]
+        if options.part == "return":
+            returning(fleets, options)
+        else:
+            for fleet in fleets:
+                {"idle": idle, "memory": memory}[options.part](fleet, options)
 
 
 if __name__ == "__main__":

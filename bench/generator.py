@@ -1,6 +1,6 @@
 """One load generator: `python -m bench.generator LOAD`, LOAD being `load.Load` as JSON.
 
-It uses the same protocol on stdin and stdout as peerload (see its main.go): it prints `warm` and waits for a
+It uses the same protocol on stdin and stdout as goload (see its main.go): it prints `warm` and waits for a
 line; it prints `measured` when the time is up; then it writes its samples and prints `written`.
 
 It imports only public names of the SDK, so it also runs with the SDK of an earlier commit.

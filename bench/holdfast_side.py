@@ -14,11 +14,12 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from bench import exposition
+from bench import exposition, go_driver
 from bench.driving import Run, drive_ours
+from bench.go_driver import Asked
 from bench.load import Load
 from bench.quiet import wait
-from tests.integration import command_line
+from tests.integration import command_line, secured_cluster
 from tests.integration.process_cluster import FIRST_GROUP, NodeProcess, ProcessCluster, eventually
 
 REST_WITHIN_S = 120
@@ -53,6 +54,13 @@ class Holdfast:
         load = replace(load, endpoints=self.endpoints)
         return drive_ours(load, self.generators, self.pids(), meanwhile, self.cluster.environment)
 
+    def call(self, asked: Asked, seconds: float, warmup: float, *, fill: bool = True, **flags: object) -> Run:
+        """Runs one measurement with unary calls. flags: further ones of goload."""
+        addresses = [node.address for node in (self.nodes if asked.to_all else [self.cluster.leader()])]
+        return go_driver.run(
+            asked, addresses, self.pids(), seconds=seconds, warmup=warmup, fill=fill, **flags
+        )
+
     def metrics(self) -> list[exposition.Samples]:
         """The current metrics of each node."""
         return [exposition.parsed(node.ask("/metrics")[1]) for node in self.nodes]
@@ -79,14 +87,14 @@ class Holdfast:
         folders = (node.config.parent / "data" / "snapshots" / str(FIRST_GROUP) for node in self.nodes)
         return [any(folder.glob("*.tmp")) for folder in folders]
 
-    def come_to_rest(self) -> None:
+    def come_to_rest(self, calm_s: float = CALM_S) -> None:
         """Waits until all replicas agree and no snapshot is being written, and then checks again."""
 
         def is_calm() -> bool:
             return self.cluster.digests_agree() and not any(self.writes_snapshot())
 
         eventually(is_calm, "replicas at rest", REST_WITHIN_S)
-        wait(CALM_S)
+        wait(calm_s)
         eventually(is_calm, "replicas at rest", REST_WITHIN_S)
 
 
@@ -119,3 +127,13 @@ def running(
         yield Holdfast(cluster, generators)
     finally:
         cluster.close()
+
+
+@contextmanager
+def secured(home: Path) -> Iterator[tuple[Holdfast, dict[str, str]]]:
+    """Runs a fresh cluster with TLS and rights. Also yields goload's flags for a user who is no admin."""
+    with secured_cluster.secured(home) as cluster:
+        cluster.run(f"plan pause {' '.join(PAUSED)}")
+        token = cluster.user("bench", "read write -n default --prefix device/")
+        tls = cluster.certificates.client("bench")
+        yield Holdfast(cluster, 1), {"ca": tls.ca, "cert": tls.cert, "key": tls.key, "token": token}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from bench.bench import Bench
 from bench.cuts import cuts
+from bench.go_driver import PeerAbsentError
 from bench.load import Load
-from bench.peer_driver import PeerAbsentError
 from bench.processes import CpuMeter
 from bench.quiet import wait
 from bench.result import RowResult, measure

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 KEYS = 10_000
 VALUE_BYTES = 256
 STRIDE = 104_729
-"""Prime, so that a caller visits the whole key space. peerload's main.go has the same number."""
+"""Prime, so that a caller visits the whole key space. goload's main.go has the same number."""
 CALLER_STRIDE = 7_919
 TIMEOUT_S = 5.0
 """For each of our operations. An open loop counts a failure as a request that took this long."""

@@ -49,7 +49,7 @@ def medians(summaries: Iterable[Mapping[str, float]]) -> dict[str, float]:
 
 
 def read(paths: Iterable[Path]) -> array[float]:
-    """All samples of the files, ascending. The files contain seconds as float64, from `write` or peerload."""
+    """All samples of the files, ascending. The files contain seconds as float64, from `write` or goload."""
     together = array("d")
     for path in paths:
         together.frombytes(path.read_bytes())

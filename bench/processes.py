@@ -7,6 +7,7 @@ too.
 from __future__ import annotations
 
 import os
+import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -27,6 +28,12 @@ def cpu_of_stat(text: str) -> float:
 def cpu_seconds(pid: int) -> float:
     """The CPU time of a process so far."""
     return cpu_of_stat(Path(f"/proc/{pid}/stat").read_text())
+
+
+def children(pid: int) -> list[int]:
+    """The processes that a process has started."""
+    found = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False)
+    return [*map(int, found.stdout.split())]
 
 
 def rss_bytes(pid: int) -> int:

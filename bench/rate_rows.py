@@ -1,4 +1,4 @@
-"""The rows against etcd, closed loop: the latency of one caller, and the rate of 256 callers."""
+"""The SDK's rows against etcd, closed loop: the latency of one caller, and the rate of 256 callers."""
 
 from __future__ import annotations
 
@@ -7,22 +7,25 @@ from dataclasses import dataclass
 from bench import percentiles
 from bench.bench import Bench
 from bench.driving import Run
-from bench.etcd_side import Asked, Etcd
+from bench.etcd_side import Etcd
+from bench.go_driver import Asked, PeerAbsentError
 from bench.holdfast_side import Holdfast
 from bench.load import Load
-from bench.peer_driver import PeerAbsentError
 from bench.result import RowResult, cpu_medians, measure
 
 MANY = 256
 BATCHERS = 16
 BATCH = 100
 CONNS = 16
-"""Connections of etcd's client. etcd's own benchmarks use several too."""
+"""Connections of the Go client. etcd's own benchmarks use several too."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pairing:
-    """A row: our load, and how etcd is used. by_latency: the main figure is p50, not the rate."""
+    """A row: our load, and how etcd is used. by_latency: the main figure is p50, not the rate.
+
+    etcd is used in the way that was fastest for it: see etcd_choices.py.
+    """
 
     kind: str
     asked: Asked
@@ -64,7 +67,7 @@ def _in_turn(bench: Bench, row: str, pairing: Pairing) -> tuple[list[Run], list[
 
     def theirs(side: Etcd) -> Run:
         term = side.term()
-        run = report_round(bench, "etcd", side.run(pairing.asked, bench.seconds, bench.warmup))
+        run = report_round(bench, "etcd", side.call(pairing.asked, bench.seconds, bench.warmup))
         if side.term() != term:
             bench.say(f"etcd changed its leader during {row}")
         return run
@@ -137,7 +140,7 @@ def sessions(bench: Bench) -> RowResult:
         return linearizable, report_round(bench, "session", side.run(load))
 
     def theirs(side: Etcd) -> Run:
-        return report_round(bench, "etcd serializable", side.run(SESSION_PEER, bench.seconds, bench.warmup))
+        return report_round(bench, "etcd serializable", side.call(SESSION_PEER, bench.seconds, bench.warmup))
 
     skipped = ""
     others: list[Run] = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bench.bench import Bench
 from bench.driving import Run
-from bench.peer_driver import PeerAbsentError
+from bench.go_driver import PeerAbsentError
 from bench.rate_rows import MANY, PAIRINGS, report_round
 from bench.result import RowResult, measure
 

@@ -17,10 +17,10 @@ from pathlib import Path
 
 from holdfast_chaos.cluster.layout import free_ports
 
-from bench import peer_driver
-from bench.driving import Run, drive
+from bench import go_driver
+from bench.driving import Run
+from bench.go_driver import Asked, PeerAbsentError
 from bench.load import KEYS, VALUE_BYTES
-from bench.peer_driver import PeerAbsentError
 from tests.integration.process_cluster import eventually
 
 NODES = 3
@@ -64,12 +64,10 @@ class Redis:
         return rates(asked.stdout)
 
     def set_wait(self, callers: int, seconds: float, warmup: float) -> Run:
-        """Runs SET and WAIT 1 on the same connection, with peerload."""
-        start = peer_driver.commands(
-            "redis-set-wait", f"127.0.0.1:{self._ports[0]}", callers=callers, conns=callers, seconds=seconds,
-            warmup=warmup, keys=KEYS, value_bytes=VALUE_BYTES, fill=False,
-        )  # fmt: skip
-        return drive(start, 1, self.pids())
+        """Runs SET and WAIT 1 on the same connection, with goload."""
+        asked = Asked("redis-set-wait", callers, conns=callers, to_all=False)
+        addresses = [f"127.0.0.1:{self._ports[0]}"]
+        return go_driver.run(asked, addresses, self.pids(), seconds=seconds, warmup=warmup)
 
 
 def rates(table: str) -> dict[str, float]:
@@ -83,7 +81,7 @@ def running(home: Path) -> Iterator[Redis]:
     """Runs a fresh primary with two replicas, and stops them at the end. Raises PeerAbsentError."""
     program = shutil.which("redis-server")
     if program is None or shutil.which("redis-benchmark") is None:
-        raise PeerAbsentError(f"redis-server or redis-benchmark is not installed: {peer_driver.PACKAGES}")
+        raise PeerAbsentError(f"redis-server or redis-benchmark is not installed: {go_driver.PACKAGES}")
     ports = free_ports(NODES)
     processes: list[subprocess.Popen[bytes]] = []
     try:

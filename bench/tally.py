@@ -1,4 +1,4 @@
-"""Runs a call in the loops of `holdfast bench`, and keeps every latency, as peerload does for the peers."""
+"""Runs a call in the loops of `holdfast bench`, and keeps every latency, as goload does for the peers."""
 
 from __future__ import annotations
 

@@ -30,6 +30,18 @@ class Target(NamedTuple):
 
 # (row, measure) -> target. The names are those in the rows' code.
 TARGETS: dict[tuple[str, str], Target] = {
+    ("unary-get-256", "rate"): Target(2, at_least=True),
+    ("unary-get-256", "servers' CPU"): Target(0.4, at_least=False),
+    ("unary-get-all", "rate"): Target(2, at_least=True),
+    ("unary-get-all", "servers' CPU"): Target(0.4, at_least=False),
+    ("unary-get-1", "p50"): Target(1.1, at_least=False),
+    ("unary-put-1", "p50"): Target(1.3, at_least=False),
+    ("unary-put-256", "rate"): Target(1.3, at_least=True),
+    ("unary-put-256", "servers' CPU"): Target(0.75, at_least=False),
+    ("unary-put-all", "rate"): Target(1.3, at_least=True),
+    ("unary-put-all", "servers' CPU"): Target(0.75, at_least=False),
+    ("secured-get", "rate"): Target(0.75, at_least=True),
+    ("secured-put", "rate"): Target(0.75, at_least=True),
     ("put-1", "p50"): Target(1.3, at_least=False),
     ("put-256", "rate"): Target(4, at_least=True),
     ("put-256", "p99 against its p50"): Target(1, at_least=False),
@@ -51,6 +63,14 @@ TARGETS: dict[tuple[str, str], Target] = {
 }
 
 ROWS = (
+    "unary-get-256",
+    "unary-get-all",
+    "unary-get-1",
+    "unary-put-1",
+    "unary-put-256",
+    "unary-put-all",
+    "secured-get",
+    "secured-put",
     "put-1",
     "put-256",
     "lget-1",

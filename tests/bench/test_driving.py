@@ -15,14 +15,14 @@ MEASURED = (
 )
 
 
-def test_a_line_of_peerload_is_parsed():
+def test_a_line_of_goload_is_parsed():
     """Its main.go writes this format."""
     said = parsed(MEASURED, "measured")
 
     assert (said["operations"], said["errors"], said["seconds"]) == (1500, 1, 3.0)
 
 
-@pytest.mark.parametrize("line", ["peerload: no leader\n", '{"event":"warm"}\n', "[1]\n", "\n"])
+@pytest.mark.parametrize("line", ["goload: no leader\n", '{"event":"warm"}\n', "[1]\n", "\n"])
 def test_an_unexpected_line_is_an_error(line):
     """A failed generator must not look like one without results."""
     with pytest.raises(GeneratorFailedError):

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.__main__ import ALL, SINGLE, attempted, bench_of, is_complete, options_of
-from bench.million_rows import ROWS as MILLION
+from bench.__main__ import ALL, SHARED, SINGLE, attempted, bench_of, is_complete, options_of
 from bench.result import RowResult
 from bench.targets import ROWS
 
@@ -17,7 +16,7 @@ def shown(rows):
 def test_every_row_can_be_measured():
     """By its own function, or together with another row."""
     assert set(ROWS) <= set(ALL)
-    assert set(ALL) == set(SINGLE) | set(MILLION)
+    assert set(ALL) == set(SINGLE) | set(SHARED)
 
 
 def test_only_a_complete_run_is_published():
@@ -30,6 +29,7 @@ def test_only_a_complete_run_is_published():
     assert not is_complete(whole, absent)
     assert not is_complete(options_of(["--scale", "0.5"]), shown(ROWS))
     assert not is_complete(options_of(["--mixed-seconds", "5"]), shown(ROWS))
+    assert not is_complete(options_of(["--secured-seconds", "5"]), shown(ROWS))
     assert not is_complete(options_of(["--smoke"]), shown(ROWS))
 
 
@@ -43,6 +43,11 @@ def test_an_unknown_row_is_refused():
     """A typo must not look like a success."""
     with pytest.raises(SystemExit):
         options_of(["--rows", "put-257"])
+
+
+def test_the_start_of_a_name_selects_its_rows():
+    """Up to a hyphen."""
+    assert options_of(["--rows", "secured,put-1"]).rows == ["secured-get", "secured-put", "put-1"]
 
 
 def test_a_failed_row_does_not_stop_the_others(tmp_path, monkeypatch):

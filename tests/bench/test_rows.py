@@ -6,6 +6,7 @@ from array import array
 
 import pytest
 
+from bench import unary_rows
 from bench.driving import Run
 from bench.holdfast_side import elections
 from bench.mixed_row import Trial
@@ -31,6 +32,18 @@ def test_a_rate_needs_latency_answers_and_stable_leaders(p99_s, operations, chan
     trial = Trial(100.0, 10.0, run(operations, 10.0), array("d", [p99_s]), changes)
 
     assert trial.is_good is good
+
+
+def test_a_unary_row_counts_the_cpu_of_all_servers_and_not_that_of_the_client():
+    """A rate that meets its target does not hide a cost that misses it."""
+    ours = Run(300, 0, 1.0, array("d", [0.001]), {"leader": 30.0, "node 2": 20.0, "generator": 1.0}, [])
+    etcd = Run(100, 0, 1.0, array("d", [0.002]), {"etcd leader": 100.0, "generator": 900.0}, [])
+
+    result = unary_rows.paired("unary-get-256", [ours], [etcd])
+
+    ratios = [(each.what, each.ratio.median) for each in result.measures]
+    assert ratios == [("rate", 3), ("servers' CPU", 0.5), ("p50", 0.5), ("p99", 0.5)]
+    assert result.verdict == "missed"
 
 
 def test_elections_are_counted_by_terms():

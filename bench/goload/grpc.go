@@ -1,0 +1,84 @@
+package main
+
+// Connections and unary calls, the same for Holdfast and etcd.
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"flag"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+)
+
+var (
+	deadline = flag.Float64("deadline", 0, "seconds of each call; 0: none")
+	isTraced = flag.Bool("traced", false, "as inside a traced request: each call has its own traceparent and deadline")
+	token    = flag.String("token", "", "sent with each call")
+	caFile   = flag.String("ca", "", "use TLS and trust this file")
+	certFile = flag.String("cert", "", "the client's certificate")
+	keyFile  = flag.String("key", "", "its key")
+)
+
+// security is plaintext or mutual TLS. No session is resumed, so each connection makes a full handshake.
+func security() grpc.DialOption {
+	if *caFile == "" {
+		return grpc.WithInsecure()
+	}
+	trusted := x509.NewCertPool()
+	pem, err := os.ReadFile(*caFile)
+	if err != nil || !trusted.AppendCertsFromPEM(pem) {
+		log.Fatalf("no certificate in %s: %v", *caFile, err)
+	}
+	pair, err := tls.LoadX509KeyPair(*certFile, *keyFile)
+	check("reading the client's certificate", err)
+	config := &tls.Config{RootCAs: trusted, Certificates: []tls.Certificate{pair}}
+	return grpc.WithTransportCredentials(credentials.NewTLS(config))
+}
+
+// dial returns at once, unless the options have grpc.WithBlock.
+func dial(address string, options ...grpc.DialOption) *grpc.ClientConn {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	conn, err := grpc.DialContext(ctx, address, append(options, grpc.WithNoProxy())...)
+	check("connecting to "+address, err)
+	return conn
+}
+
+// pool opens -conns rows. Each has one connection to each endpoint.
+func pool() [][]*grpc.ClientConn {
+	rows, secured := make([][]*grpc.ClientConn, *conns), security()
+	for row := range rows {
+		for _, address := range addresses() {
+			rows[row] = append(rows[row], dial(address, secured, grpc.WithBlock()))
+		}
+	}
+	return rows
+}
+
+func invoke(conn *grpc.ClientConn, method string, request []byte, options ...grpc.CallOption) ([]byte, error) {
+	ctx, patience := context.Background(), duration(*deadline)
+	if *token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+*token)
+	}
+	if *isTraced {
+		trace := fmt.Sprintf("00-%016x%016x-%016x-01", rand.Uint64(), rand.Uint64(), rand.Uint64())
+		ctx = metadata.AppendToOutgoingContext(ctx, "traceparent", trace)
+		patience -= duration(*deadline * rand.Float64() / 2)
+	}
+	if patience > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, patience)
+		defer cancel()
+	}
+	var answer []byte
+	err := conn.Invoke(ctx, method, request, &answer, append(options, grpc.ForceCodec(raw{}))...)
+	return answer, err
+}
