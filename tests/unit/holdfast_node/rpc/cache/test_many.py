@@ -239,6 +239,7 @@ def test_conditions_are_repeated_by_the_grpc_client_only_with_a_request_id() -> 
     ],
 )
 def test_an_invalid_call_sends_no_row(request_message: Any, field: str) -> None:
+    """Its status names the field."""
     others = Others(lambda _: DONE)
 
     status = others.ask(request_message)
@@ -263,6 +264,7 @@ def test_an_invalid_row_fails_alone() -> None:
 
 
 def test_a_node_without_room_refuses_all_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also those for which it would have room."""
     monkeypatch.setattr(limits, "NODE_IN_FLIGHT_OPERATIONS_A_SECOND", 999)
     others = Others(lambda _: DONE)
 
@@ -270,6 +272,7 @@ def test_a_node_without_room_refuses_all_rows(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_value_for_which_the_node_has_no_memory_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The small value beside it is answered."""
     monkeypatch.setattr(limits, "NODE_IN_FLIGHT_BYTES_MAX", limits.MIB)
 
     response = Others(lambda row: LARGEST if row else DONE).ask(gets(2))
@@ -278,6 +281,7 @@ def test_a_value_for_which_the_node_has_no_memory_is_refused(monkeypatch: pytest
 
 
 def test_a_cancelled_call_starts_no_more_rows() -> None:
+    """The node releases those that wait and those that are under way."""
     others = Others(lambda _: None)
 
     assert others.ask(gets(1000), cancel_after_s=many.WAVE_S_MAX / 2) is None
