@@ -12,8 +12,7 @@ public class First {
       Key mode = Holdfast.key("device/17/mode");
 
       PutResponse put = client.cache().put(PutRequest.newBuilder().setKey(mode)
-          .setPut(Put.newBuilder().setValue(ByteString.copyFromUtf8("eco")).setTtlMs(3_600_000))
-          .setRequestId(client.once()).build());
+          .setPut(Put.newBuilder().setValue(ByteString.copyFromUtf8("eco")).setTtlMs(3_600_000)).build());
       System.out.println("put");
 
       Map<String, GetRequest.Builder> reads = new LinkedHashMap<>();
@@ -29,7 +28,15 @@ public class First {
         System.out.println(name + " " + (got.getFound() ? got.getItem().getValue().toStringUtf8() : "no such key"));
       });
 
-      TxnResponse txn = client.cache().txn(TxnRequest.newBuilder().setRequestId(client.once())
+      PutManyResponse puts = client.cache().putMany(PutManyRequest.newBuilder()
+          .addRows(PutRow.newBuilder().setKeyText("device/18/mode").setValueText("on"))
+          .addRows(PutRow.newBuilder().setKeyText("device/19/mode").setValueText("off")).build());
+      GetManyResponse gets = client.cache().getMany(GetManyRequest.newBuilder()
+          .addKeysText("device/18/mode").addKeysText("device/19/mode").build());
+      int failed = puts.getFailed() + gets.getFailed(); // each row can fail alone
+      System.out.println("many " + gets.getResults(1).getValue().toStringUtf8() + " failed " + failed);
+
+      TxnResponse txn = client.cache().txn(TxnRequest.newBuilder()
           .setTxnText(TxnText.newBuilder()
               .addCompares(CompareText.newBuilder().setKeyText("device/17/mode").setExists(true))
               .addThen(TxnOperationText.newBuilder().setKeyText("device/17/mode").setValueText("max"))
@@ -38,7 +45,7 @@ public class First {
       System.out.println("txn " + txn.getResult().getSucceeded() + " " + (txn.getResult().getResults(1).getNumber() > 0));
 
       try {
-        client.cache().compareAndSet(CompareAndSetRequest.newBuilder().setKey(mode).setRequestId(client.once())
+        client.cache().compareAndSet(CompareAndSetRequest.newBuilder().setKey(mode)
             .setCompareAndSet(CompareAndSet.newBuilder().setRevision(1).setValue(ByteString.copyFromUtf8("off")))
             .build());
       } catch (StatusRuntimeException failure) {

@@ -1,6 +1,6 @@
-import static io.grpc.MethodDescriptor.MethodType.SERVER_STREAMING;
-
 import com.google.protobuf.ByteString;
+import com.google.protobuf.Descriptors.FieldDescriptor;
+import com.google.protobuf.Message;
 import holdfast.v1.CacheGrpc;
 import holdfast.v1.CacheGrpc.CacheBlockingStub;
 import holdfast.v1.CacheOuterClass.*;
@@ -8,7 +8,6 @@ import holdfast.v1.Types;
 import holdfast.v1.WatchGrpc;
 import io.grpc.*;
 import io.grpc.protobuf.ProtoUtils;
-import io.grpc.stub.ClientCalls;
 import java.io.File;
 import java.io.IOException;
 import java.io.UncheckedIOException;
@@ -17,12 +16,11 @@ import java.net.URI;
 import java.security.SecureRandom;
 import java.util.*;
 import java.util.concurrent.*;
-import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Consumer;
 
 /** A small client for Holdfast. Copy this file into your program, beside the classes that protoc generates. */
 public final class Holdfast implements AutoCloseable {
-  /** Calls go to all nodes in turn and are repeated, which is safe for writes with a request id. */
+  /** Calls go to all nodes in turn and are repeated, which is safe because every write has a request id. */
   private static final Map<String, ?> CONFIG = Map.of(
       "loadBalancingConfig", List.of(Map.of("round_robin", Map.of())),
       "methodConfig", List.of(Map.of(
@@ -33,17 +31,20 @@ public final class Holdfast implements AutoCloseable {
       Metadata.Key.of("holdfast-error-bin", ProtoUtils.metadataMarshaller(Types.Error.getDefaultInstance()));
   private static final long REPEATS_MS = 60_000; // a write takes effect within this time or never
   private static final long PAUSE_MS = 200; // before a watch is started again
+  private static final Set<Status.Code> FINAL = EnumSet.of( // for a watch
+      Status.Code.INVALID_ARGUMENT, Status.Code.NOT_FOUND, Status.Code.UNAUTHENTICATED, Status.Code.PERMISSION_DENIED);
 
   private final ManagedChannel channel;
   private final ByteString session;
-  private final AtomicLong sequence = new AtomicLong();
   private final long clock; // the cluster's time less ours
+  private final SortedSet<Long> waiting = new TreeSet<>(); // the sequences of writes without an answer
+  private long next = 1; // the sequence of the next write
 
   /** endpoints: "HOST:PORT,HOST:PORT,...", all nodes of the cluster. */
   public Holdfast(String endpoints) {
     NameResolverRegistry.getDefaultRegistry().register(new Nodes());
     channel = Grpc.newChannelBuilder("holdfast:///" + endpoints.replace(" ", ""), credentials())
-        .defaultServiceConfig(CONFIG).enableRetry()
+        .defaultServiceConfig(CONFIG).enableRetry().intercept(new Once())
         .keepAliveTime(10, TimeUnit.SECONDS).keepAliveTimeout(1, TimeUnit.SECONDS) // for a node that hangs
         .build();
     byte[] random = new byte[16];
@@ -79,12 +80,6 @@ public final class Holdfast implements AutoCloseable {
     return Key.newBuilder().setKeyText(name).build();
   }
 
-  /** An id for one write. With it the write takes effect once, however often it is sent. */
-  public RequestId once() {
-    return RequestId.newBuilder().setSession(session).setSequence(sequence.incrementAndGet())
-        .setNotAfterMs(System.currentTimeMillis() + clock + REPEATS_MS).build();
-  }
-
   /** Reason, outcome and message of a failed call. Null: the connection failed. */
   public static Types.Error why(StatusRuntimeException failure) {
     return failure.getTrailers() == null ? null : failure.getTrailers().get(WHY);
@@ -97,123 +92,72 @@ public final class Holdfast implements AutoCloseable {
   }
 
   /**
-   * Reports all keys with a prefix and then every change, one call at a time. Continues when nodes fail and shards
-   * split. Returns when its thread is interrupted, and throws if the request is refused.
-   *
-   * @param onRestart all keys follow again: forget those you have. At the start, and after a long interruption.
-   * @param onEvent a key that exists (KIND_SNAPSHOT), then each change once
+   * Reports all keys with a prefix and then each change once, also when nodes fail. If a response has `reset`, forget
+   * the keys that you have: all follow again. Throws when its thread is interrupted or the request is refused.
    */
-  public void watch(String namespace, String prefix, Runnable onRestart, Consumer<Event> onEvent)
-      throws InterruptedException {
-    Object one = new Object();
-    Consumer<Event> report = event -> {
-      synchronized (one) {
-        onEvent.accept(event);
-      }
-    };
-    ByteString start = ByteString.copyFromUtf8(prefix);
-    KeyRange all = KeyRange.newBuilder().setStart(start).setEnd(after(start)).build();
+  public void watch(String namespace, String prefix, Consumer<WatchPrefixResponse> apply) throws InterruptedException {
+    WatchPrefixRequest.Builder request =
+        WatchPrefixRequest.newBuilder().setNamespace(namespace).setPrefixText(prefix).setOrSnapshot(true);
     while (true) {
-      onRestart.run();
+      Context.CancellableContext context = Context.current().withCancellation(); // ends the call if `apply` throws
       try {
-        follow(namespace, all, null, report);
-      } catch (Restart missed) {
-        Thread.sleep(PAUSE_MS);
-      }
-    }
-  }
-
-  /** Changes were missed. */
-  private static final class Restart extends Exception {}
-
-  /** Watches keys of one shard from a point, or with a snapshot first. In several shards: watches each part. */
-  private void follow(String namespace, KeyRange keys, WatchPoint from, Consumer<Event> report)
-      throws Restart, InterruptedException {
-    while (true) {
-      WatchStart.Builder start = WatchStart.newBuilder().setNamespace(namespace).setRange(keys);
-      if (from == null) start.setOrSnapshot(true);
-      else start.setFrom(from);
-      WatchRequest request = WatchRequest.newBuilder().setWatch(1).setStart(start).build();
-      Types.Error last = Types.Error.getDefaultInstance();
-      boolean reported = false;
-      Context.CancellableContext context = Context.current().withCancellation();
-      Context outer = context.attach();
-      try {
-        // One request, then only responses: as a call of that kind, it can be read in a loop.
-        Iterator<WatchResponse> responses = ClientCalls.blockingServerStreamingCall(
-            channel, WatchGrpc.getWatchMethod().toBuilder().setType(SERVER_STREAMING).build(),
-            CallOptions.DEFAULT, request);
-        while (last == Types.Error.getDefaultInstance() && responses.hasNext()) {
-          WatchResponse response = responses.next();
-          response.getEventsList().forEach(report);
-          reported |= response.getEventsCount() > 0;
-          if (response.hasPoint()) from = response.getPoint();
-          if (response.hasCancelled()) last = response.getCancelled();
-        }
-      } catch (StatusRuntimeException lost) {
-        if (Thread.interrupted()) throw new InterruptedException();
+        context.run(() -> WatchGrpc.newBlockingStub(channel).watchPrefix(request.build()).forEachRemaining(response -> {
+          apply.accept(response);
+          request.setPoint(response.getPoint());
+        }));
+      } catch (StatusRuntimeException failure) {
+        if (FINAL.contains(failure.getStatus().getCode())) throw failure;
       } finally {
-        context.detach(outer);
         context.cancel(null);
       }
-      switch (last.getReason()) {
-        case REASON_INVALID, REASON_UNKNOWN_NAMESPACE -> throw new IllegalArgumentException(last.getMessage());
-        case REASON_COMPACTED -> throw new Restart();
-        default -> Thread.sleep(PAUSE_MS);
-      }
-      if (reported && from == null) throw new Restart(); // half a snapshot
-      if (last.getShardsCount() > 0) followParts(namespace, parts(keys, last.getShardsList()), from, report);
+      Thread.sleep(PAUSE_MS);
     }
   }
 
-  private void followParts(String namespace, List<KeyRange> parts, WatchPoint from, Consumer<Event> report)
-      throws Restart, InterruptedException {
-    BlockingQueue<Exception> ended = new LinkedBlockingQueue<>();
-    List<Thread> threads = new ArrayList<>();
-    for (KeyRange part : parts) {
-      threads.add(new Thread(() -> {
-        try {
-          follow(namespace, part, from, report);
-        } catch (Exception end) {
-          ended.add(end);
+  private synchronized RequestId begin(int rows) {
+    long sequence = next;
+    next += Math.max(1, rows); // each row of a PutMany has its own
+    waiting.add(sequence);
+    return RequestId.newBuilder().setSession(session).setSequence(sequence).setAnsweredBelow(waiting.first())
+        .setNotAfterMs(System.currentTimeMillis() + clock + REPEATS_MS).build();
+  }
+
+  private synchronized void end(RequestId id) {
+    waiting.remove(id.getSequence());
+  }
+
+  /** Gives every write a request id. With it the write takes effect once, however often gRPC sends it. */
+  private final class Once implements ClientInterceptor {
+    @Override
+    public <Q, A> ClientCall<Q, A> interceptCall(MethodDescriptor<Q, A> method, CallOptions options, Channel nodes) {
+      return new ForwardingClientCall.SimpleForwardingClientCall<Q, A>(nodes.newCall(method, options)) {
+        private final CompletableFuture<Void> closed = new CompletableFuture<>();
+
+        @Override
+        public void start(Listener<A> listener, Metadata headers) {
+          super.start(new ForwardingClientCallListener.SimpleForwardingClientCallListener<A>(listener) {
+            @Override
+            public void onClose(Status status, Metadata trailers) {
+              closed.complete(null);
+              super.onClose(status, trailers);
+            }
+          }, headers);
         }
-      }, "holdfast-watch"));
-    }
-    threads.forEach(Thread::start);
-    try {
-      Exception first = ended.take();
-      if (first instanceof Restart) throw (Restart) first;
-      throw new IllegalStateException(first);
-    } finally {
-      threads.forEach(Thread::interrupt);
-      for (Thread thread : threads) thread.join();
-    }
-  }
 
-  /** Cuts keys into those of each shard. Hashed namespaces are divided by places instead of keys. */
-  private static List<KeyRange> parts(KeyRange keys, List<Types.Shard> shards) {
-    List<KeyRange> found = new ArrayList<>();
-    for (Types.Shard shard : shards) {
-      boolean hashed = shard.hasUnits();
-      ByteString start = hashed ? keys.getPlaces().getStart() : keys.getStart();
-      ByteString end = hashed ? keys.getPlaces().getEnd() : keys.getEnd();
-      Comparator<ByteString> order = ByteString.unsignedLexicographicalComparator();
-      if (order.compare(start, shard.getStart()) < 0) start = shard.getStart();
-      if (end.isEmpty() || !shard.getEnd().isEmpty() && order.compare(shard.getEnd(), end) < 0) end = shard.getEnd();
-      if (!end.isEmpty() && order.compare(start, end) >= 0) continue;
-      found.add(hashed
-          ? keys.toBuilder().setPlaces(Places.newBuilder().setStart(start).setEnd(end)).build()
-          : KeyRange.newBuilder().setStart(start).setEnd(end).build());
+        @Override
+        @SuppressWarnings("unchecked")
+        public void sendMessage(Q request) {
+          Message message = (Message) request;
+          FieldDescriptor field = message.getDescriptorForType().findFieldByName("request_id");
+          if (field != null && !message.hasField(field)) {
+            RequestId id = begin(message instanceof PutManyRequest many ? many.getRowsCount() : 1);
+            closed.thenRun(() -> end(id));
+            message = message.toBuilder().setField(field, id).build();
+          }
+          super.sendMessage((Q) message);
+        }
+      };
     }
-    return found;
-  }
-
-  /** The first key after all those with a prefix. Empty: there is none. */
-  private static ByteString after(ByteString prefix) {
-    int last = prefix.size() - 1;
-    while (last >= 0 && prefix.byteAt(last) == (byte) 0xff) last--;
-    if (last < 0) return ByteString.EMPTY;
-    return prefix.substring(0, last).concat(ByteString.copyFrom(new byte[] {(byte) (prefix.byteAt(last) + 1)}));
   }
 
   /** Resolves holdfast:///HOST:PORT,HOST:PORT to all of these addresses. */

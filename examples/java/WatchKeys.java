@@ -2,8 +2,11 @@
 public class WatchKeys {
   public static void main(String[] args) throws InterruptedException {
     try (Holdfast client = new Holdfast(args[0])) {
-      client.watch("default", args[1], () -> System.out.println("restart"), event -> System.out.println(
-          event.getKind() + " " + event.getKey().toStringUtf8() + " " + event.getValue().toStringUtf8()));
+      client.watch("default", args[1], response -> {
+        if (response.getReset()) System.out.println("reset");
+        response.getEventsList().forEach(event -> System.out.println(
+            event.getKind() + " " + event.getKey().toStringUtf8() + " " + event.getValue().toStringUtf8()));
+      });
     }
   }
 }

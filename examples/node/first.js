@@ -19,6 +19,11 @@ async function main() {
     console.log(name, found ? item.value.toString() : "no such key");
   }
 
+  const rows = [{ keyText: "device/18/mode", valueText: "on" }, { keyText: "device/19/mode", valueText: "off" }];
+  const puts = await client.call("PutMany", { rows });
+  const gets = await client.call("GetMany", { keysText: ["device/18/mode", "device/19/mode"], text: true });
+  console.log("many", gets.results[1].valueText, "failed", puts.failed + gets.failed); // each row can fail alone
+
   const { result } = await client.call("Txn", {
     txnText: {
       compares: [{ keyText: "device/17/mode", exists: true }],

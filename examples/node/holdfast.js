@@ -29,8 +29,8 @@ const CONFIG = {
 const DEADLINE_MS = 10_000;
 const REPEATS_MS = 60_000; // a write takes effect within this time or never
 const PAUSE_MS = 200; // before a watch is started again
-const WRITES = new Set(["Put", "Delete", "CompareAndSet", "Increment", "Touch", "Txn"]);
-const FINAL = new Set(["REASON_INVALID", "REASON_UNKNOWN_NAMESPACE"]);
+const WRITES = new Set(["Put", "PutMany", "Delete", "CompareAndSet", "Increment", "Touch", "Txn"]);
+const FINAL = new Set(["INVALID_ARGUMENT", "NOT_FOUND", "UNAUTHENTICATED", "PERMISSION_DENIED"]); // for a watch
 
 /** The holdfast.v1.Error of a failed call: reason, outcome, message. Undefined: the connection failed. */
 function why(error) {
@@ -55,7 +55,8 @@ class Holdfast {
   #cache;
   #watch;
   #session = crypto.randomBytes(16);
-  #sequence = 0;
+  #next = 1; // the sequence of the next write
+  #waiting = new Set(); // the sequences of writes without an answer, ascending
   #clock; // the cluster's time less ours
 
   /** endpoints: "HOST:PORT,HOST:PORT,...", all nodes of the cluster. */
@@ -80,104 +81,46 @@ class Holdfast {
 
   /** One call of holdfast.v1.Cache. A write gets a request id, so that it takes effect once. */
   call(method, request) {
+    const sequence = this.#next;
     if (WRITES.has(method)) {
+      this.#next += request.rows?.length || 1; // each row of a PutMany has its own
+      const [answeredBelow] = this.#waiting.add(sequence);
       const notAfterMs = Date.now() + this.#clock + REPEATS_MS;
-      request = { ...request, requestId: { session: this.#session, sequence: ++this.#sequence, notAfterMs } };
+      request = { ...request, requestId: { session: this.#session, sequence, notAfterMs, answeredBelow } };
     }
     return new Promise((resolve, reject) => {
       this.#cache[method](request, { deadline: Date.now() + DEADLINE_MS }, (error, answer) =>
         error ? reject(error) : resolve(answer));
-    });
+    }).finally(() => WRITES.has(method) && this.#waiting.delete(sequence));
   }
 
   /**
-   * Reports all keys with a prefix, then each change once. Continues when nodes fail and shards split.
-   *
-   * onEvent(event): event.kind is KIND_SNAPSHOT, KIND_PUT, KIND_TOUCHED, KIND_DELETED, KIND_EXPIRED, KIND_EVICTED.
-   * onRestart(): all keys follow again; forget those you have. Called at the start, and after a long interruption.
-   * onError(error): the watch has ended. Returns a function that ends it.
+   * Yields responses with all keys of a prefix and then each change once, also when nodes fail. If a response has
+   * `reset`, forget the keys that you have: all follow again. Throws if the request is refused.
    */
-  watch({ namespace = "default", prefix = "" }, { onEvent, onRestart = () => {}, onError = console.error }) {
-    const start = Buffer.from(prefix);
-    const whole = { start, end: after(start) };
-    let calls = new Set();
-    const stop = () => {
-      for (const call of calls) call.cancel();
-      calls = new Set();
-    };
-    const restart = () => {
-      stop();
-      onRestart();
-      follow(whole);
-    };
-    // Watches the part of the keys that is in one shard. `from`: where to resume.
-    const follow = (range, from) => {
-      const mine = calls;
-      const call = this.#watch.Watch();
-      mine.add(call);
-      const again = (next) => {
-        if (!mine.delete(call) || mine !== calls) return;
-        call.cancel();
-        const timer = { cancel: () => clearTimeout(timer.id) };
-        timer.id = setTimeout(() => { mine.delete(timer); next(); }, PAUSE_MS);
-        mine.add(timer);
-      };
-      let reported = false;
-      const resume = () => (reported && !from ? restart() : follow(range, from)); // restart: half a snapshot
-      call.on("data", ({ events, point, cancelled }) => {
-        if (!mine.has(call)) return;
-        events.forEach(onEvent);
-        reported ||= events.length > 0;
-        from = point ?? from;
-        if (!cancelled) return;
-        if (FINAL.has(cancelled.reason)) {
-          stop();
-          onError(cancelled);
-        } else if (cancelled.reason === "REASON_COMPACTED" || (reported && !from)) {
-          again(restart);
-        } else if (cancelled.shards.length) {
-          const parts = cancelled.shards.map((shard) => part(range, shard)).filter(Boolean);
-          again(() => parts.forEach((one) => follow(one, from)));
-        } else {
-          again(resume);
+  async *watch({ namespace = "default", prefix = "" }) {
+    const request = { namespace, prefixText: prefix, orSnapshot: true, text: true };
+    for (;;) {
+      const call = this.#watch.WatchPrefix(request);
+      try {
+        for await (const response of call) {
+          yield response;
+          request.point = response.point;
         }
-      });
-      call.on("error", () => again(resume));
-      call.on("end", () => again(resume));
-      call.write({ watch: 1, start: { namespace, range, from, orSnapshot: !from, text: true } });
-    };
-    restart();
-    return stop;
+      } catch (error) {
+        if (FINAL.has(grpc.status[error.code])) throw error;
+      } finally {
+        call.on("error", () => {}).cancel();
+      }
+      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
+    }
   }
 
+  /** Leave the loops of watches first. */
   close() {
     this.#cache.close();
     this.#watch.close();
   }
-}
-
-/** The first key after all those that start with a prefix. Empty: there is none. */
-function after(prefix) {
-  const end = Buffer.from(prefix);
-  let length = end.length;
-  while (length && end[length - 1] === 255) length--;
-  if (length) end[length - 1]++;
-  return end.subarray(0, length);
-}
-
-/** What two ranges share. Null: nothing. An empty end is the end of all keys. */
-function shared(one, other) {
-  const start = Buffer.compare(one.start, other.start) > 0 ? one.start : other.start;
-  const ends = [one.end, other.end].filter((end) => end.length).sort(Buffer.compare);
-  const end = ends[0] ?? Buffer.alloc(0);
-  return end.length && Buffer.compare(start, end) >= 0 ? null : { start, end };
-}
-
-/** The part of a range that a shard serves. Hashed namespaces are divided by places instead of keys. */
-function part(range, shard) {
-  if (!shard.units) return shared(range, shard);
-  const places = shared(range.places ?? { start: Buffer.alloc(0), end: Buffer.alloc(0) }, shard);
-  return places && { ...range, places };
 }
 
 module.exports = { Holdfast, why };

@@ -4,10 +4,10 @@ const { Holdfast } = require("./holdfast.js");
 
 async function main() {
   const client = await Holdfast.connect(process.argv[2]);
-  client.watch({ prefix: process.argv[3] }, {
-    onRestart: () => console.log("restart"),
-    onEvent: ({ kind, keyText, valueText }) => console.log(kind, keyText, valueText ?? ""),
-  });
+  for await (const { reset, events } of client.watch({ prefix: process.argv[3] })) {
+    if (reset) console.log("reset");
+    for (const { kind, keyText, valueText } of events) console.log(kind, keyText, valueText ?? "");
+  }
 }
 
 main();

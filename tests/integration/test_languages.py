@@ -32,6 +32,7 @@ linearizable eco
 session eco
 bounded eco
 any eco
+many off failed 0
 txn true true
 refused REASON_CONDITION_FAILED OUTCOME_REFUSED
 """
@@ -123,7 +124,7 @@ def programs_of(name: str, built: dict[str, Future[Programs]]) -> Programs:
 def test_every_call_of_the_example_works_with_a_dead_node(
     name: str, built: dict[str, Future[Programs]], tried: dict[str, Tried]
 ) -> None:
-    """Reads at each level, a transaction and a refused write print the same, whichever node is dead."""
+    """Reads at each level, rows, a transaction and a refused write print the same, whichever node is dead."""
     assert results(name, built, tried).first == [FIRST] * 4
 
 
@@ -140,7 +141,7 @@ def test_the_watch_of_the_example_misses_and_repeats_nothing(
             f"KIND_SNAPSHOT {PREFIX}{half}0 new",
             *(f"KIND_PUT {PREFIX}{half}{number} new" for number in (1, 2, 3)),
         ], lines
-    assert lines.count("restart") == 1
+    assert lines.count("reset") == 1
 
 
 @pytest.fixture(scope="module")
@@ -209,8 +210,8 @@ def answer(words: list[str]) -> str:
     ) as command:
         assert command.stdout
         assert command.stderr
-        if "Watch/Watch" in words[-1]:
-            first = next((line for line in command.stdout if "started" in line), "")
+        if "Watch/WatchPrefix" in words[-1]:
+            first = next((line for line in command.stdout if "reset" in line), "")
             command.kill()
             assert first, command.stderr.read()
             return first

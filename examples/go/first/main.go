@@ -21,8 +21,7 @@ func main() {
 	defer client.Close()
 	mode := holdfast.Key("device/17/mode")
 
-	put, err := client.Put(ctx, &pb.PutRequest{
-		Key: mode, Put: &pb.Put{Value: []byte("eco"), TtlMs: 3_600_000}, RequestId: client.Once()})
+	put, err := client.Put(ctx, &pb.PutRequest{Key: mode, Put: &pb.Put{Value: []byte("eco"), TtlMs: 3_600_000}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -49,7 +48,20 @@ func main() {
 		}
 	}
 
-	txn, err := client.Txn(ctx, &pb.TxnRequest{RequestId: client.Once(), Txn: &pb.Txn{
+	puts, err := client.PutMany(ctx, &pb.PutManyRequest{Rows: []*pb.PutRow{
+		{Name: &pb.PutRow_KeyText{KeyText: "device/18/mode"}, Put: &pb.Put{Value: []byte("on")}},
+		{Name: &pb.PutRow_KeyText{KeyText: "device/19/mode"}, Put: &pb.Put{Value: []byte("off")}},
+	}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	gets, err := client.GetMany(ctx, &pb.GetManyRequest{KeysText: []string{"device/18/mode", "device/19/mode"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("many", string(gets.Results[1].Value), "failed", puts.Failed+gets.Failed) // each row can fail alone
+
+	txn, err := client.Txn(ctx, &pb.TxnRequest{Txn: &pb.Txn{
 		Compares: []*pb.Compare{{Key: []byte("device/17/mode"), Test: &pb.Compare_Exists{Exists: true}}},
 		Then: []*pb.TxnOperation{
 			{Key: []byte("device/17/mode"), Kind: &pb.TxnOperation_Put{Put: &pb.Put{Value: []byte("max")}}},
@@ -62,7 +74,7 @@ func main() {
 	fmt.Println("txn", txn.Result.Succeeded, txn.Result.Results[1].Number > 0)
 
 	_, err = client.CompareAndSet(ctx, &pb.CompareAndSetRequest{
-		Key: mode, CompareAndSet: &pb.CompareAndSet{Revision: 1, Value: []byte("off")}, RequestId: client.Once()})
+		Key: mode, CompareAndSet: &pb.CompareAndSet{Revision: 1, Value: []byte("off")}})
 	if why := holdfast.Why(err); why != nil {
 		fmt.Println("refused", why.Reason, why.Outcome)
 	}

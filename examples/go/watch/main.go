@@ -18,8 +18,12 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	log.Fatal(client.Watch(ctx, "default", os.Args[2], holdfast.Handler{
-		Restart: func() { fmt.Println("restart") },
-		Event:   func(event *pb.Event) { fmt.Println(event.Kind, string(event.Key), string(event.Value)) },
+	log.Fatal(client.Watch(ctx, "default", os.Args[2], func(response *pb.WatchPrefixResponse) {
+		if response.Reset_ {
+			fmt.Println("reset")
+		}
+		for _, event := range response.Events {
+			fmt.Println(event.Kind, string(event.Key), string(event.Value))
+		}
 	}))
 }
