@@ -69,5 +69,6 @@ class Deadlines(Generic[D]):
             if item in self._items:  # the previous one may have ended it
                 del self._items[item]
                 item.late()
-        if self._items and self._ring_at == _NEVER:
-            self._arm(min(item.deadline for item in self._items))
+        earliest = min((item.deadline for item in self._items), default=_NEVER)
+        if earliest < self._ring_at:  # `late` may have added an item, and so set the timer
+            self._arm(earliest)

@@ -89,3 +89,20 @@ def test_take_all_leaves_nothing() -> None:
 
     assert item.told == 0
     assert len(deadlines) == 0
+
+
+def test_an_item_added_by_a_late_one_does_not_delay_the_others() -> None:
+    """The end of one request may start another, with a later deadline."""
+    clock, driver, deadlines = stage()
+    second = Item(102.0)
+
+    class First(Item):
+        def late(self) -> None:
+            deadlines.add(Item(200.0))
+
+    deadlines.add(First(101.0))
+    deadlines.add(second)
+    for clock.now in (101.0, 102.0):
+        driver.run_timers()
+
+    assert second.told == 1
