@@ -185,8 +185,9 @@ class Gateway:
             request.data, request.op = restamped(operation, request.op, not_after_ms)
         op = request.op
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
-        # So are hurried ones: the shard decides by the batch's deadline whether a write would wait too long.
-        kind = None if op.level else (answers_values(op), op.many is None, left_ms.bit_length())
+        # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
+        is_plain_read = op.level and not token
+        kind = None if is_plain_read else (answers_values(op), op.many is None, left_ms.bit_length())
         key = address, namespace, session, token, kind, (who := caller.batch_key(namespace))
         batch = self._open.get(key)
         if (

@@ -342,6 +342,21 @@ def test_a_hurried_write_does_not_share_the_batch_of_a_patient_one() -> None:
     counted_time.run(main())
 
 
+def test_a_hurried_session_read_does_not_share_the_batch_of_a_patient_one() -> None:
+    """A replica that is behind would let it wait by the later deadline, and leave no time for another."""
+    peers = Peers({2: [DONE]})
+    get = pb.GetRequest(key=KEY, get=pb.Get(level=types.LEVEL_SESSION), token=TOKEN)
+
+    async def main() -> None:
+        node = peers.serve(shard(9, 2))
+        calls = node.call(0.1), node.call(20)
+        await asyncio.gather(*(node.ask(get, call) for call in calls))
+
+        assert [batch.deadline for batch, _ in peers.frames] == [call.deadline for call in calls]
+
+    counted_time.run(main())
+
+
 def test_two_calls_with_one_request_id_in_a_turn_take_effect_once() -> None:
     """Both get the result."""
 
