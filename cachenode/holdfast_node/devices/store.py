@@ -29,7 +29,7 @@ class Shared(NamedTuple):
     context: NodeContext
     gateway: Gateway
     schemas: dict[str, tuple[float, str]]
-    large: asyncio.Lock
+    large: asyncio.Semaphore
 
 
 class ClusterStore:
@@ -43,8 +43,8 @@ class ClusterStore:
         self.now_ms = self.elapsed_ms = 0
 
     @contextlib.asynccontextmanager
-    async def holding(self, lock: asyncio.Lock) -> AsyncIterator[None]:
-        """Raises DEADLINE."""
+    async def holding(self, lock: asyncio.Semaphore) -> AsyncIterator[None]:
+        """Raises DEADLINE. Not an asyncio.Lock: that one seems free while it passes to the next in line."""
         try:
             async with (
                 asyncio.timeout(self._deadline - self._context.now())

@@ -27,6 +27,7 @@ class Method(NamedTuple):
         serve: a Handler, or with `is_quick` a QuickHandler. None: the port has no such method.
         request: its message class; None: it takes a stream.
         shortcut: of a quick method. It gets the request first, and finishes the call or passes it on.
+        refusal: turns (request, call, error) into the status of a quick call that is not served.
     """
 
     path: str
@@ -36,6 +37,7 @@ class Method(NamedTuple):
     gives_stream: bool
     is_quick: bool = False
     shortcut: Callable[[bytes, Call, General], None] | None = None
+    refusal: Callable[[Any, Call, HoldfastError], StatusError] | None = None
 
 
 class Methods(Protocol):

@@ -45,13 +45,13 @@ class DevicesService:
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self._shared = Shared(context, gateway, {}, asyncio.Lock())
+        self._shared = Shared(context, gateway, {}, asyncio.Semaphore())
         self._signals = Signals(context, forwarder)
         # Two queues, so that a returning fleet does not hold up its operators.
         self._of_devices, self._of_others = Queue(context.now), Queue(context.now)
         self._behind_locks = 0
         self._tasks: set[asyncio.Task[None]] = set()
-        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Semaphore] = WeakValueDictionary()
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
@@ -140,7 +140,7 @@ class DevicesService:
         self, store: ClusterStore, request: Any, leave: Callable[[], None]
     ) -> AsyncIterator[None]:
         """Saves conflicts between this node's calls for one device. Correctness does not need it."""
-        lock = self._locks.setdefault((request.namespace, request.device), asyncio.Lock())
+        lock = self._locks.setdefault((request.namespace, request.device), asyncio.Semaphore())
         if must_wait := lock.locked():
             leave()  # one device must not hold up the next batch
             if self._behind_locks >= BEHIND_LOCKS_MAX:

@@ -86,11 +86,19 @@ class Handlers:
         except Exception as problem:  # noqa: BLE001 - `_finish` logs defects
             done(problem)
 
+    async def _start_when_formed(self, method: Method, data: bytes, call: Call) -> None:
+        try:
+            await self._context.formed()
+        except HoldfastError as problem:
+            if method.refusal is None:
+                raise
+            raise method.refusal(convert.parsed(method.request, data), call, problem) from None
+        self._start_quick(method, data, call)
+
     async def _serve(self, method: Method, data: bytes, call: Call) -> None:
         try:
             if method.is_quick:
-                await self._context.formed()
-                self._start_quick(method, data, call)
+                await self._start_when_formed(method, data, call)
                 return
             request = None if method.takes_stream else convert.parsed(method.request, data)
             response = await self._authorized(self._names[method.path], method, request, call)

@@ -62,7 +62,13 @@ class CacheService:
         found = methods_of(pb, "Cache", {"History": self._history.history, "Stream": self.stream}, quick)
         parts = self._context, self._gateway, self._header
         shortcuts = {pb.GetRequest: PlainGets(*parts).take, pb.PutRequest: PlainPuts(*parts).take}
-        return [method._replace(shortcut=shortcuts.get(method.request)) for method in found]
+        return [
+            method._replace(
+                shortcut=shortcuts.get(method.request),
+                refusal=_status_of_write if _is_write(method) else None,
+            )
+            for method in found
+        ]
 
     # ---- the stream -----------------------------------------------------------------
 
@@ -109,11 +115,7 @@ class CacheService:
             problem = unary.as_given(found, request)
             if call.in_doubt and problem.outcome is not None:
                 problem = problem.under(Outcome.UNKNOWN)
-            if shape in (_get, _scan):
-                done(problem)
-            else:
-                may_repeat = bool(asked.session) or not unary.repeat_problem(asked.operation)
-                done(_status_of_write(problem, call, may_repeat=may_repeat))
+            done(problem if shape in (_get, _scan) else _status_of_write(request, call, problem))
             return
         answers, result = found
         response = shape(asked.operation, result)
@@ -151,15 +153,12 @@ class CacheService:
         self._rows.start(unary.rows_of_get(request), call, answer, done)
 
     def _put_many(self, request: pb.PutManyRequest, call: Call, done: Done) -> None:
-        def status_of(problem: HoldfastError) -> StatusError:
-            return _status_of_write(problem, call, may_repeat=not unary.repeat_problem_of_rows(request))
-
         def answer(found: list[many.Found]) -> bytes | Exception:
             for at, row in enumerate(found):
                 if isinstance(row, HoldfastError):
                     found[at] = unary.as_given(unary.as_given(row, request.rows[at]), request)
             if problem := _failure_of(found):
-                return status_of(problem)
+                return _status_of_write(request, call, problem)
             found = [_of_all_attempts(row, call) if isinstance(row, HoldfastError) else row for row in found]
             response = self._rows.fill(pb.PutManyResponse(), found, request.request_id.sequence)
             return self._counted(response.SerializeToString(), call)
@@ -170,7 +169,7 @@ class CacheService:
         try:
             self._rows.start(rows, call, answer, done)
         except HoldfastError as problem:
-            done(status_of(problem))
+            done(_status_of_write(request, call, problem))
 
     def _counted(self, response: bytes, call: Call) -> bytes:
         """Counts the memory of a large response until it has left."""
@@ -201,11 +200,22 @@ def _of_all_attempts(problem: HoldfastError, call: Call) -> HoldfastError:
     return problem.under(Outcome.UNKNOWN) if call.is_repeated and problem.reason not in _SURE else problem
 
 
-def _status_of_write(problem: HoldfastError, call: Call, *, may_repeat: bool) -> StatusError:
-    """may_repeat: the node would accept the call if the gRPC client repeated it by itself."""
+def _is_write(method: Method) -> bool:
+    return method.is_quick and "request_id" in method.request.DESCRIPTOR.fields_by_name
+
+
+def _may_repeat(request: Any) -> bool:
+    """Whether the node would accept the write if the gRPC client repeated it by itself."""
+    if isinstance(request, pb.PutManyRequest):
+        return not unary.repeat_problem_of_rows(request)
+    return request.HasField("request_id") or not unary.repeat_problem(unary.asked(request).operation)
+
+
+def _status_of_write(request: Any, call: Call, problem: HoldfastError) -> StatusError:
+    """Allows for the attempts that a gRPC client makes by itself."""
     code = errors.code_of(problem)
     status = errors.status_of(_of_all_attempts(problem, call), code)
-    if code is Code.UNAVAILABLE and not may_repeat:
+    if code is Code.UNAVAILABLE and not _may_repeat(request):
         status.trailers += NO_REPEAT
     return status
 
