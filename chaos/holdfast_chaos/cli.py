@@ -125,6 +125,9 @@ def root() -> None:
 )
 @click.option("--no-errors", is_flag=True, help="A failed call makes the run invalid.")
 @click.option(
+    "--unary", is_flag=True, help="Clients use generated stubs instead of the SDK. Ignores --p99-ms."
+)
+@click.option(
     "--hosts",
     type=click.Choice(host_network.ADDRESSING),
     is_flag=False,

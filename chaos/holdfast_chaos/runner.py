@@ -40,6 +40,7 @@ from holdfast_chaos.nemesis.registry import (
 from holdfast_chaos.plan import keyspace, schedule, workload_generators
 from holdfast_chaos.record_check import Budget, check_record
 from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
+from holdfast_chaos.workloads import unary_calls
 from holdfast_chaos.workloads.cache_users import CacheUsers
 from holdfast_chaos.workloads.client import TIMEOUT_S
 from holdfast_chaos.workloads.client_pool import ClientPool
@@ -87,6 +88,8 @@ class RunOptions(NamedTuple):
         in_order: the nemeses run once, as they are listed.
         deadline: of each call, in seconds.
         no_errors: a failed call makes the run INVALID.
+        unary: the clients make unary calls through any node. A stub waits for a paused node until its
+            deadline, so p99_ms is not demanded.
     """
 
     workload: str = "register"
@@ -110,6 +113,7 @@ class RunOptions(NamedTuple):
     in_order: bool = False
     deadline: float = TIMEOUT_S
     no_errors: bool = False
+    unary: bool = False
 
 
 class Outcome(NamedTuple):
@@ -140,7 +144,7 @@ def header_of(options: RunOptions, plan: Sequence[schedule.Planned]) -> Header:
         "operations_min": int(options.rate_min * options.seconds),
         "rate_min": options.rate_min,
         "recovery_ms": options.recovery_ms,
-        "p99_ms": options.p99_ms,
+        "p99_ms": None if options.unary else options.p99_ms,
     }
     settings = {
         "clients": options.clients,
@@ -239,6 +243,7 @@ class _Run:
             timeout_s=options.deadline,
             groups_are_fixed=not MOVES_SHARDS & set(options.nemeses),
             rng=random.Random(options.seed),
+            connect=unary_calls.connect if options.unary else holdfast.connect,
         )
         self._fault_runner = FaultRunner(
             cluster, recorder, list(self._client_pool.clients), NEMESES, options.rest

@@ -1,4 +1,4 @@
-"""The chaos harness on real nodes: a short run with two faults is valid and writes its files."""
+"""The chaos harness on real nodes: a short run of unary calls is valid and writes its files."""
 
 from __future__ import annotations
 
@@ -12,24 +12,28 @@ from holdfast_chaos.reporting.report import page
 from holdfast_chaos.runner import RunOptions, check_run, run
 from holdfast_chaos.verdict import Verdict
 
-FAULTS = ("kill-leader", "isolate-leader")
+FAULTS = ("kill-leader", "reshape", "isolate-leader")
 
 
 @pytest.mark.slow
-def test_a_short_run_with_a_kill_and_a_partition_is_valid(tmp_path: Path) -> None:
-    """Both faults happen and are repaired, thousands of operations are checked, and all promises are kept.
+def test_a_short_run_with_a_kill_splits_and_a_partition_is_valid(tmp_path: Path) -> None:
+    """All faults happen and are repaired, and all promises to callers with generated stubs are kept.
 
     The time until writes succeed again has a generous limit here: machines that run tests are busy.
+    The SDK meets the same faults in test_patterns.py and test_devices.py.
     """
     options = RunOptions(
         nemeses=FAULTS,
         seconds=12.0,
-        rate=250.0,
+        rate=150.0,
         rate_min=20.0,
+        clients=4,
+        hands=8,
         seed=11,
-        interval=1.0,
+        rest=0.5,
         recovery_ms=8000.0,
-        p99_ms=5000.0,
+        in_order=True,
+        unary=True,
     )
     folder = tmp_path / "run"
     outcome = check_run(asyncio.run(run(options, folder)))
@@ -39,6 +43,7 @@ def test_a_short_run_with_a_kill_and_a_partition_is_valid(tmp_path: Path) -> Non
 
     assert outcome.verdict is Verdict.VALID, outcome.results
     assert any("ended by signal 9" in proof for proof in proofs)
+    assert any("split: done" in proof or "merge: done" in proof for proof in proofs)
     assert any("bytes had to wait" in proof for proof in proofs)
     assert json.loads((folder / "verdict.json").read_text())["verdict"] == "valid"
     assert "node.ready" in (folder / "node-1.log").read_text()

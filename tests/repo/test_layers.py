@@ -137,6 +137,7 @@ STOPS_AT = {
         "holdfast_node.node.moved_nodes",
         "holdfast_node.node_messages",
         "holdfast_chaos.cluster.admin",
+        "holdfast_chaos.workloads.unary_calls",
     ),
     "holdfast_node.v1": (
         "holdfast_node.cache.encoding.commands",

@@ -1,0 +1,146 @@
+"""Carries the operations of a client as unary calls of the generated stub, each through any node.
+
+The SDK's `Client` only encodes arguments and names results here. Its session, streams and retries are not
+used. Every second write has a request id. Such a write, like a read, is sent again if it fails.
+
+Invariant: a write is refused only if a node has refused every attempt. A failure of the transport leaves its
+outcome unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import random
+import time
+from types import SimpleNamespace
+from typing import Any, Final
+
+import grpc
+import holdfast
+from holdfast._shared.network.channels import Channels, describe, refusal_of
+from holdfast._shared.network.endpoints import find_credentials
+from holdfast._shared.protocol import wire
+from holdfast._shared.retry import may_pass
+from holdfast.errors import Reason, error
+from holdfast.shardmap import ShardMap
+from holdfast.token import Token
+from holdfast.types import Level, Outcome, Served
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.cache_pb2_grpc import CacheStub
+
+ATTEMPTS: Final = 2
+"""Of a call that may be repeated. Each gets an equal share of its time."""
+CONNECT_PAUSE_S: Final = 0.02
+
+
+async def connect(endpoints: str, *, timeout_s: float, session: bytes | None, **_: Any) -> holdfast.Client:
+    """As `holdfast.connect`. The client has no watches."""
+    backend: Any = UnaryBackend(endpoints)
+    watches: Any = SimpleNamespace(close=lambda: None)
+    client = holdfast.Client(backend, watches, timeout_s=timeout_s)
+    if session is not None:
+        client.merge_token(session)
+    return client
+
+
+class UnaryBackend:
+    """Stands in for the SDK's session. It knows no shards."""
+
+    map: Final = ShardMap(0, ())
+    token_full = False
+
+    def __init__(self, endpoints: str) -> None:
+        self.token = Token()
+        self._addresses = endpoints.split(",")
+        self._channels = Channels(find_credentials(None, endpoints))
+        self._session = os.urandom(16)
+        self._writes = itertools.count(1)
+        self._ahead_ms = 0.0  # the cluster's clock, against the wall clock
+
+    def submit(
+        self, namespace: str, _: bytes, key: bytes, kind: wire.Kind, level: int, timeout_s: float, **__: bool
+    ) -> asyncio.Future[tuple[pb.Result, Served]]:
+        """See `Session.submit`."""
+        operation = pb.Operation.FromString(wire.encoded(kind))
+        operation.key = key
+        method, request = request_of(namespace, operation)
+        if level == Level.SESSION:
+            request.token.ParseFromString(wire.token_bytes(self.token))
+        elif not level and (sequence := next(self._writes)) % 2:
+            not_after_ms = int(1000 * (time.time() + timeout_s) + self._ahead_ms)
+            name = pb.RequestId(session=self._session, sequence=sequence, not_after_ms=not_after_ms)
+            request.request_id.CopyFrom(name)
+        return asyncio.ensure_future(self._call(method, request, timeout_s, is_write=not level))
+
+    async def _call(
+        self, method: str, request: Any, timeout_s: float, *, is_write: bool
+    ) -> tuple[pb.Result, Served]:
+        attempts = 1 if is_write and not request.HasField("request_id") else ATTEMPTS
+        outcome = Outcome.REFUSED
+        for _ in range(attempts):
+            deadline = time.monotonic() + timeout_s / attempts
+            if (stub := await self._any_node(deadline)) is None:
+                problem = error(Reason.STOPPED, "no node accepts a connection")
+                continue
+            try:
+                response = await getattr(stub, method)(request, timeout=deadline - time.monotonic())
+            except grpc.aio.AioRpcError as failure:
+                lost = error(Reason.STOPPED, describe(failure), outcome=Outcome.UNKNOWN)
+                problem = refusal_of(failure) or lost
+            else:
+                return result_of(request, response), self._learn(response.header)
+            if is_write and problem.outcome is Outcome.UNKNOWN:
+                outcome = Outcome.UNKNOWN
+            if not may_pass(problem.reason):
+                break
+        raise problem if problem.outcome is None else problem.under(outcome)
+
+    async def _any_node(self, deadline: float) -> Any:
+        """The stub of a connected node, as gRPC's round robin chooses it. None: there is none in time.
+
+        A write to a dead node would only add an unknown outcome, which weakens the checkers.
+        """
+        while time.monotonic() < deadline:
+            channels = map(self._channels.channel, self._addresses)
+            if ready := [c for c in channels if c.get_state(True) is grpc.ChannelConnectivity.READY]:
+                return CacheStub(random.choice(ready))
+            await asyncio.sleep(CONNECT_PAUSE_S)
+        return None
+
+    def _learn(self, header: pb.Header) -> Served:
+        self.token.merge(wire.token_from_bytes(header.token.SerializeToString()))
+        self._ahead_ms = header.stamp_ms - 1000 * time.time()
+        age_ms = header.age_ms if header.HasField("age_ms") else None
+        return Served(Level(header.level or Level.LINEARIZABLE), header.node, header.applied_index, age_ms)
+
+    async def close(self) -> None:
+        """Closes the connections."""
+        await self._channels.close()
+
+
+def request_of(namespace: str, operation: pb.Operation) -> tuple[str, Any]:
+    """The name of the unary method that carries an operation, and its request."""
+    kind = operation.WhichOneof("kind") or ""
+    method = kind.title().replace("_", "")
+    key = pb.Key(namespace=namespace)
+    if operation.key:
+        key.key = operation.key
+    where = {"namespace": namespace} if kind in {"scan", "txn"} else {"key": key}
+    return method, getattr(pb, f"{method}Request")(**where, **{kind: getattr(operation, kind)})
+
+
+def result_of(request: Any, response: Any) -> pb.Result:
+    """A response in the form in which a stream has it."""
+    if isinstance(response, pb.GetResponse):
+        item = response.item
+        value = item.value if response.found else None
+        return pb.Result(revision=item.revision, value=value, ttl_ms=item.ttl_ms)
+    if isinstance(response, pb.TxnResponse):
+        steps = request.txn.then if response.result.succeeded else request.txn.otherwise
+        pairs = zip(steps, response.result.results, strict=True)
+        written = [result.revision for step, result in pairs if not step.HasField("get")]
+        return pb.Result(revision=max(written, default=0), txn=response.result)
+    fields = {field.name: value for field, value in response.ListFields() if field.name != "header"}
+    return pb.Result(value=fields.pop("previous", None), **fields)
