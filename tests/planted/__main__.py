@@ -10,7 +10,7 @@ from __future__ import annotations
 import runpy
 import sys
 
-from tests.planted.bugs import BUGS
+from tests.planted.bugs import EVERY_BUG
 from tests.planted.planting import PlantingError, plant
 
 USAGE = "usage: python -m tests.planted NAME MODULE [ARGS...] | list"
@@ -20,19 +20,19 @@ WRONG_USE = 2
 def main(arguments: list[str]) -> int:
     """Plants the bug and runs the module. Returns only if there is nothing to run."""
     if arguments == ["list"]:
-        width = max(map(len, BUGS))
-        for bug in BUGS.values():
+        width = max(map(len, EVERY_BUG))
+        for bug in EVERY_BUG.values():
             sys.stdout.write(f"{bug.name:{width}}  {bug.rule}: {bug.what}\n")
         return 0
     if len(arguments) < 2:
         sys.stderr.write(USAGE + "\n")
         return WRONG_USE
     name, module, *rest = arguments
-    if name not in BUGS:
+    if name not in EVERY_BUG:
         sys.stderr.write(f"unknown bug {name!r}; `python -m tests.planted list` shows the names\n")
         return WRONG_USE
     try:
-        plant(BUGS[name])
+        plant(EVERY_BUG[name])
     except PlantingError as error:
         sys.stderr.write(f"{error}\n")
         return WRONG_USE

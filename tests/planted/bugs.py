@@ -1,4 +1,4 @@
-"""All planted bugs: safety rules that are broken on purpose. Each must be found by a search of the simulator.
+"""All planted bugs: safety rules that are broken on purpose. The simulator must find each of `BUGS`.
 
 Each is as small as a real mistake. Without a fault, clients notice nothing: `shown_by` names the faults that
 reveal it. `what` describes the effect of the edits, also where they must break a second rule that would hide
@@ -7,6 +7,7 @@ the first.
 
 from __future__ import annotations
 
+from tests.planted.batch_bugs import BATCH_BUGS
 from tests.planted.cache_bugs import CACHE_BUGS
 from tests.planted.disk_bugs import DISK_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
@@ -17,3 +18,4 @@ from tests.planted.reshape_bugs import RESHAPE_BUGS
 BUGS = {
     bug.name: bug for bug in (*RAFT_BUGS, *DISK_BUGS, *READ_BUGS, *CACHE_BUGS, *FOUND_BUGS, *RESHAPE_BUGS)
 }
+EVERY_BUG = BUGS | {bug.name: bug for bug in BATCH_BUGS}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.planted import planting
-from tests.planted.bugs import BUGS
+from tests.planted.bugs import EVERY_BUG
 from tests.planted.planting import Bug, Edit, PlantingError, edited, plant, source_of
 
 ROOT = Path(__file__).parents[2]
@@ -41,10 +41,10 @@ def run(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[str
     )  # fmt: skip
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", EVERY_BUG)
 def test_every_edit_fits_the_current_sources(name: str) -> None:
     """The replaced text occurs exactly once in its module, and the edited module compiles."""
-    planted = BUGS[name]
+    planted = EVERY_BUG[name]
 
     for module in planted.modules:
         file = source_of(planted, module)
@@ -54,10 +54,10 @@ def test_every_edit_fits_the_current_sources(name: str) -> None:
         compile(after, str(file), "exec")
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", EVERY_BUG)
 def test_every_bug_is_described(name: str) -> None:
     """With its rule, its effect, and the events that reveal it."""
-    planted = BUGS[name]
+    planted = EVERY_BUG[name]
 
     assert planted.name == name
     assert planted.edits
@@ -144,7 +144,7 @@ def test_the_command_lists_the_bugs_and_refuses_other_names() -> None:
     """It also refuses to run without a module."""
     listed = run("list")
 
-    assert [line.split()[0] for line in listed.stdout.splitlines()] == list(BUGS)
+    assert [line.split()[0] for line in listed.stdout.splitlines()] == list(EVERY_BUG)
     assert "unknown bug 'd99'" in run("d99", "holdfast_node").stderr
     assert run("d1").returncode == run("d99", "holdfast_node").returncode == 2
 

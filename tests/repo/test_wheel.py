@@ -17,7 +17,7 @@ import pytest
 from holdfast_node.__main__ import _parser
 from holdfast_node.config.settings import SETTINGS
 
-from tests.planted.bugs import BUGS
+from tests.planted.bugs import EVERY_BUG
 from tests.repo.sources import PACKAGES, ROOT, text_files
 
 SHIPPED = sorted(set(PACKAGES.values()) - {"holdfast_chaos"})
@@ -118,14 +118,14 @@ def test_no_shipped_source_has_a_planted_bug(sources: dict[str, str]) -> None:
     """No module has the planted code of an edit or imports tests. Each module has the original code."""
     planted = [
         (bug.name, name)
-        for bug in BUGS.values()
+        for bug in EVERY_BUG.values()
         for edit in bug.edits
         for name, text in sources.items()
         if not edit.after or edit.after in text
     ]
     missing = [
         (bug.name, edit.module)
-        for bug in BUGS.values()
+        for bug in EVERY_BUG.values()
         for edit in bug.edits
         if edit.before not in sources[edit.module.replace(".", "/") + ".py"]
     ]
