@@ -8,6 +8,7 @@ they leave, and the node must count nothing for them. `python -m bench.bad_clien
 from __future__ import annotations
 
 import asyncio
+import base64
 import functools
 import gc
 import gzip
@@ -21,6 +22,7 @@ import pytest
 import uvloop
 from holdfast._shared.network.direct import OPENING, framed
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.limits import KIB, MIB
 from holdfast_node.network import memory, pacer
@@ -346,6 +348,23 @@ async def test_a_request_that_stops_is_ended(node, path, body):
     assert not stalled.is_over
     await node.check(client)
     assert (stalled.status, idle.is_over) == (Code.DEADLINE_EXCEEDED, False)
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+@beside_another_caller
+async def test_a_repeated_write_that_the_port_ends_has_an_unknown_outcome(node, monkeypatch, is_evicted):
+    """The attempt before it may have taken effect."""
+    client = await node.connect()
+    if is_evicted:
+        monkeypatch.setattr(limits, "NODE_RECEIVED_BYTES_MAX", 100 * KIB)
+    block = call_block(PUT, {"grpc-previous-rpc-attempts": "1"})
+    await client.upload(number := client.start(block), put_of(500 * KIB)[:-1], ends=False)
+    await client.settle()
+    await node.check(client, limits.REQUEST_CHECKS_MAX + 2)  # the first check still sees the upload
+    encoded = (await client.response(number)).fields["holdfast-error-bin"]
+    found = types.Error.FromString(base64.b64decode(encoded + "=="))
+    reason = types.REASON_BUSY if is_evicted else types.REASON_DEADLINE
+    assert (found.reason, found.outcome) == (reason, types.OUTCOME_UNKNOWN)
 
 
 @beside_another_caller

@@ -20,7 +20,8 @@ from typing import Any, Final, Protocol
 from urllib.parse import quote
 
 from holdfast._shared.network.direct import EOF, TURN_MESSAGES
-from holdfast.errors import Reason, error
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
 
 from holdfast_node import limits
 from holdfast_node.network.http2 import CANCEL, NO_ERROR, Headers, Http2
@@ -161,8 +162,12 @@ class GrpcCall(Call):
         message = (
             f"the node holds {limits.NODE_RECEIVED_BYTES_MAX} bytes of requests: retry, with fewer at a time"
         )
-        busy = error(Reason.BUSY, message, retry_after_ms=500)
-        self.fail(self._owner.port.methods.status_of(busy))
+        self._refuse(error(Reason.BUSY, message, retry_after_ms=500))
+
+    def _refuse(self, problem: HoldfastError) -> None:
+        """The refusal says nothing about an earlier attempt of the gRPC client."""
+        outcome = Outcome.UNKNOWN if self.is_repeated and self.method.refusal else Outcome.REFUSED
+        self.fail(self._owner.port.methods.status_of(problem.under(outcome)))
 
     def _start_if_complete(self) -> None:
         assert self._buffer is not None
@@ -360,8 +365,8 @@ class GrpcCall(Call):
             self.stalled_checks += not is_held_up
             if self.stalled_checks > limits.REQUEST_CHECKS_MAX:
                 seconds = limits.REQUEST_CHECKS_MAX * limits.CHECK_S
-                late = error(Reason.DEADLINE, f"the rest of the request has not come for {seconds:g} s")
-                self.fail(self._owner.port.methods.status_of(late))
+                message = f"the rest of the request has not come for {seconds:g} s"
+                self._refuse(error(Reason.DEADLINE, message))
 
     def on_close(self) -> None:
         """The stream has ended: the response has left, or the client has cancelled the call."""
