@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.planted.planting import Bug, Edit
 
 GATEWAY = "holdfast_node.requests.gateway"
+COLUMNS = "holdfast_node.rpc.cache.plain_calls"
 RETRY = "def _retry(self, request: Request) -> None:\n"
 
 BATCH_BUGS = (
@@ -34,5 +35,26 @@ BATCH_BUGS = (
         rule="Rights",
         shown_by="two users with different rights call in one turn of the event loop",
         edits=(Edit(GATEWAY, "(who :=", "not (who :="),),
+    ),
+    Bug(
+        name="row-loses-identity",
+        what="a put that was a row of columns goes on alone as a new write",
+        rule="Exactly once",
+        shown_by="columns are applied, and their answer is lost",
+        edits=(Edit(COLUMNS, "data + identity", "data + identity[:0]"),),
+    ),
+    Bug(
+        name="row-forgets-doubt",
+        what="a put that goes on alone forgets that its row may have taken effect",
+        rule="Exactly once",
+        shown_by="columns are applied, their answer is lost, and the put is refused",
+        edits=(Edit(COLUMNS, "identity = True,", "identity = False,"),),
+    ),
+    Bug(
+        name="rows-mix-callers",
+        what="puts of different users become rows of one operation, with the rights of the first",
+        rule="Rights",
+        shown_by="a user puts a forbidden key in the same turn as a user who may",
+        edits=(Edit(COLUMNS, "hurry), call.caller.claim", "hurry), None"),),
     ),
 )

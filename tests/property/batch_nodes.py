@@ -1,4 +1,4 @@
-"""Two nodes in one event loop with simulated time: real services, gateways, links, executors and shards.
+"""Two nodes in one event loop with simulated time: real handlers, gateways, links, executors and shards.
 
 Each node leads one of two shards. Only the Raft groups are scripted, and the links run over queues.
 """
@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from holdfast._shared.network.direct import EOF
 from holdfast.keys import KeyRange
@@ -15,13 +17,16 @@ from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.v1 import access_pb2
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import ENABLED, READ, ROLE, USER, WRITE, AccessTable
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials, NodeProofs
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
+from holdfast_node.rpc.cache import many
 from holdfast_node.rpc.cache.service import CacheService
+from holdfast_node.rpc.handlers import Handlers
 from holdfast_raft.errors import Busy, LeadershipLost, NotLeader
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1
@@ -39,6 +44,9 @@ RIGHTS = {
 """The prefixes that each user may read and write."""
 STEP_S = 0.01
 """The longest time between two turns of a group, and for a message on a link."""
+CONFIG = SimpleNamespace(
+    tls=None, audit=SimpleNamespace(always=False), open_health=True, open_reflection=True
+)
 
 
 def _access_table() -> AccessTable:
@@ -90,6 +98,7 @@ class Node:
     def __init__(self, nodes: Nodes, entry: Shard) -> None:
         self._nodes = nodes
         self.replica = Replica1(entry=entry)
+        self.replica.shard.want_level(LEVEL_MAX)
         time, start = asyncio.get_running_loop().time, self.replica.clock.now
         self.context = NodeContext(
             cluster_id="test",
@@ -99,12 +108,14 @@ class Node:
             now=lambda: start + time(),
             wall_ms=lambda: WALL_MS + int(1000 * time()),
             address_of=lambda node: f"node:{node}",
+            feature_level=LEVEL_MAX,
             gate=Gate(_access_table()),
             node_proofs=NodeProofs(by_secret=lambda _: True),
         )
         self.gateway = Gateway(self.context, self)
-        self.service = CacheService(self.context, self.gateway, self)
-        self.methods = {method.path.rpartition("/")[2]: method for method in self.service.methods()}
+        with mock.patch.object(many, "PASS_S", 1e6):  # it is real time, which would change the schedule
+            self.service = CacheService(self.context, self.gateway, self)
+        self.handlers = Handlers(self.context, CONFIG, self.service.methods())
 
     def open_stream(self, address: str) -> End:
         peer = self._nodes.each[int(address.removeprefix("node:")) - 1]
@@ -120,12 +131,12 @@ class Node:
         while True:
             replica.turn(self.context.now() - replica.clock.now)
             while group.proposed:
-                if not nodes.strikes(0.4):
+                if not nodes.strikes(0.5):
                     group.committed(1)
                     continue
                 data, context, _, done = group.proposed.pop(0)
                 lost = LeadershipLost("the leadership ended")
-                failure = nodes.rng.choice([lost, lost, NotLeader(None), Busy("the log is full", 5)])
+                failure = nodes.rng.choice([lost, lost, lost, NotLeader(None), Busy("the log is full", 5)])
                 if failure is lost and nodes.rng.random() < 0.7:
                     group.follow(data, context)  # the next leader commits it
                 done(failure)

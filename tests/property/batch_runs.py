@@ -17,7 +17,7 @@ import itertools
 import random
 import sys
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from google.protobuf.text_format import MessageToString
@@ -38,16 +38,22 @@ from tests.property.batch_nodes import ENTRIES, RIGHTS, STEP_S, Node, Nodes
 from tests.unit.holdfast_node.scripted import WALL_MS
 
 SEEDS = 40
-ROUND_SIZES = (1, 1, 1, 6, 12, 12, 24)
+ROUND_SIZES = (1, 1, 1, 12, 12, 16, 16, 20)
 PATIENT_S = 3.0
 TIMEOUTS_S = (0.004, 0.015, 0.03, PATIENT_S, 4.0, 30.0, 30.0, 30.0)
 HOUR_MS = 3_600_000
+NOT_AFTER_MS = WALL_MS + 360_000
+FOLDERS, NAMES = (b"a/", b"z/"), (b"1", b"1x", b"2")
 KINDS = ("get", "get", "scan", "put", "put", "delete", "compare_and_set", "increment", "touch", "txn")
 
 
 @dataclass
 class Asked:
-    """A call, and how it ended. mistake: why it is refused, whatever the store holds."""
+    """An operation, and how it ended.
+
+    mistake: why it is refused, whatever the store holds.
+    shares_error: it is a row of a call that has failed as a whole, with the reason of any of its rows.
+    """
 
     user: str
     shard: int
@@ -56,13 +62,13 @@ class Asked:
     name: pb.RequestId | None = None
     token: types.Token | None = None
     mistake: Reason | None = None
-    endings: list[pb.Result | HoldfastError] = field(default_factory=list)
+    ending: Any = None
+    shares_error: bool = False
 
     def __str__(self) -> str:
-        parts = (self.operation, self.name or "no id", *self.endings)
+        parts = (self.operation, self.name or "no id", self.ending, getattr(self.ending, "outcome", ""))
         texts = [MessageToString(p, as_one_line=True) if hasattr(p, "ListFields") else str(p) for p in parts]
-        outcomes = [str(ending.outcome) for ending in self.endings if isinstance(ending, HoldfastError)]
-        return " | ".join((self.user, f"{self.timeout_s} s", *texts, *outcomes))
+        return " | ".join((self.user, f"{self.timeout_s:.3g} s", *texts))
 
 
 class Generator:
@@ -74,9 +80,41 @@ class Generator:
         self._sequences = {bytes([number]) * 16: itertools.count(1) for number in (1, 2)}
         self._named: list[Asked] = []
 
-    def call(self) -> Asked:
+    def round(self, size: int) -> list[list[Asked]]:
+        """The operations of each call. Some rounds are mostly plain gets or puts, which become columns."""
         rng = self._rng
-        user, timeout_s = rng.choice(["all", "all", "all", *RIGHTS]), rng.choice(TIMEOUTS_S)
+        crowd, timeout_s = rng.choice([None, "get", "put", "put", "put"]), rng.choice(TIMEOUTS_S)
+        shard, has_names = rng.randrange(2), rng.random() < 0.25
+        calls = []
+        for _ in range(size):
+            if crowd and rng.random() < 0.6:
+                calls.append([self._plain(crowd, shard, self._user(), timeout_s * rng.uniform(1, 1.05))])
+                if crowd == "put" and has_names:
+                    self._name(calls[-1])
+            else:
+                calls.append(self._many() if rng.random() < 0.1 else [self._single()])
+        return calls
+
+    def _user(self) -> str:
+        return self._rng.choice(["all", "all", "all", *RIGHTS])
+
+    def _plain(self, kind: str, shard: int, user: str, timeout_s: float) -> Asked:
+        key = FOLDERS[shard] + self._rng.choice(NAMES)
+        part = {"value": b"%d" % next(self._values)} if kind == "put" else {}
+        return Asked(user, shard, pb.Operation(key=key, **{kind: part}), timeout_s)
+
+    def _many(self) -> list[Asked]:
+        rng = self._rng
+        kind, user, timeout_s = rng.choice(["get", "put"]), self._user(), rng.choice(TIMEOUTS_S)
+        drawn = [self._plain(kind, rng.randrange(2), user, timeout_s) for _ in range(4)]
+        rows = list({row.operation.key: row for row in drawn}.values())
+        if kind == "put" and rng.random() < 0.4:
+            self._name(rows)
+        return rows
+
+    def _single(self) -> Asked:
+        rng = self._rng
+        user, timeout_s = self._user(), rng.choice(TIMEOUTS_S)
         if self._named and rng.random() < 0.15:  # the repeat of a write, often in the same turn
             first = rng.choice(self._named[-4:])
             return Asked(first.user, first.shard, first.operation, timeout_s, first.name)
@@ -88,12 +126,14 @@ class Generator:
         elif kind == "put" and rng.random() < 0.1:
             asked.operation.put.ttl_ms, asked.mistake = 1, Reason.INVALID
         elif rng.random() < 0.4:
-            session, sequences = rng.choice(list(self._sequences.items()))
-            asked.name = pb.RequestId(
-                session=session, sequence=next(sequences), not_after_ms=WALL_MS + HOUR_MS // 10
-            )
-            self._named.append(asked)
+            self._name([asked])
         return asked
+
+    def _name(self, rows: list[Asked]) -> None:
+        session, sequences = self._rng.choice(list(self._sequences.items()))
+        for row in rows:
+            row.name = pb.RequestId(session=session, sequence=next(sequences), not_after_ms=NOT_AFTER_MS)
+        self._named += rows
 
     def _give_token(self, asked: Asked) -> None:
         entry, cluster_id = ENTRIES[asked.shard], self._rng.choice(["test", "test", "another"])
@@ -104,8 +144,8 @@ class Generator:
 
     def _fields(self, shard: int, kind: str, *, is_step: bool = False) -> dict[str, Any]:
         rng = self._rng
-        folder = (b"a/", b"z/")[shard]
-        key, prefix = folder + rng.choice([b"1", b"1x", b"2"]), folder + rng.choice([b"", b"1"])
+        folder = FOLDERS[shard]
+        key, prefix = folder + rng.choice(NAMES), folder + rng.choice([b"", b"1"])
         record = self._nodes.each[shard].replica.shard.state.get(key)
         revision = record.revision if record else 0
         value = rng.choice([b"%d", b"%d", b"text %d"]) % next(self._values)
@@ -196,9 +236,7 @@ def models_after(models: list[Model], calls: list[Asked], state: Any) -> list[Mo
     """
     changes = changes_of(state.events_after(0))
     items = [(item.key, item.value, item.revision, item.ttl_ms > 0) for item in state.scan().items]
-    answers = {
-        at: comparable(asked.endings[0]) for at, asked in enumerate(calls) if not is_unknown(asked.endings[0])
-    }
+    answers = {at: comparable(asked.ending) for at, asked in enumerate(calls) if not is_unknown(asked.ending)}
     found, seen = {}, set()
     stack = [(model, frozenset(range(len(calls)))) for model in models]
     while stack:
@@ -229,44 +267,70 @@ def is_unknown(ending: pb.Result | HoldfastError) -> bool:
 # ---- all calls together ----------------------------------------------------------------------------------
 
 
-async def call(node: Node, asked: Asked) -> None:
-    method, request = request_of("default", asked.operation)
-    if asked.name:
-        request.request_id.CopyFrom(asked.name)
-    if asked.token:
-        request.token.CopyFrom(asked.token)
-    context, ended = node.context, asyncio.Queue[Any]()
-    made = Call(context.caller(Credentials(common_names=(asked.user,))), context.now(), asked.timeout_s)
+class Made(Call):
+    """A call without a port."""
 
-    def done(outcome: Any) -> None:
-        if isinstance(outcome, StatusError):
-            outcome = wire.failure(types.Error.FromString(dict(outcome.trailers)[wire.ERROR_METADATA]))
-        elif isinstance(outcome, bytes):
-            response = getattr(pb, f"{method}Response").FromString(outcome)
-            groups = [entry.group for entry in response.header.token.entries]
-            outcome = result_of(request, response)
-            ended.put_nowait(groups == [ENTRIES[asked.shard].group])
-        asked.endings.append(outcome)
-        ended.put_nowait(True)
+    def __init__(self, node: Node, asked: Asked) -> None:
+        caller = node.context.caller(Credentials(common_names=(asked.user,)))
+        super().__init__(caller, node.context.now(), asked.timeout_s)
+        self.outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
-    node.methods[method].serve(request, made, done)
-    assert await ended.get(), f"the header is of another shard: {asked}"
-    assert context.now() < made.began + asked.timeout_s + STEP_S, f"the answer is late: {asked}"
-    made.end()
+    def finish(self, outcome: Any) -> None:
+        self.outcome.set_result(outcome)
+        self.end()
+
+
+def request_for(rows: list[Asked]) -> tuple[str, Any]:
+    first = rows[0]
+    if len(rows) == 1:
+        method, request = request_of("default", first.operation)
+    elif first.operation.HasField("get"):
+        method, request = "GetMany", pb.GetManyRequest(keys=[row.operation.key for row in rows])
+    else:
+        puts = [{"key": row.operation.key, "put": row.operation.put} for row in rows]
+        method, request = "PutMany", pb.PutManyRequest(rows=puts)
+    if first.name:
+        request.request_id.CopyFrom(first.name)
+    if first.token:
+        request.token.CopyFrom(first.token)
+    return method, request
+
+
+async def call(node: Node, rows: list[Asked]) -> None:
+    """Makes one call, and stores the ending of each of its operations."""
+    (method, request), first, made = request_for(rows), rows[0], Made(node, rows[0])
+    path = f"/holdfast.v1.Cache/{method}".encode()
+    node.handlers.start(node.handlers.find(path), request.SerializeToString(), made)
+    done, _ = await asyncio.wait([made.outcome], timeout=first.timeout_s + 2 * STEP_S)
+    assert done, f"no answer in time: {first}"
+    if isinstance(outcome := made.outcome.result(), StatusError):
+        problem = wire.failure(types.Error.FromString(dict(outcome.trailers)[wire.ERROR_METADATA]))
+        for row in rows:
+            row.ending, row.shares_error = problem, len(rows) > 1
+        return
+    response = getattr(pb, f"{method}Response").FromString(outcome)
+    results = response.results if len(rows) > 1 else [result_of(request, response)]
+    groups = {entry.group for entry in response.header.token.entries}
+    for row, result in zip(rows, results, strict=True):
+        result.ClearField("sequence")
+        row.ending = wire.failure(result.error, result.revision) if result.HasField("error") else result
+        assert result.HasField("error") or ENTRIES[row.shard].group in groups, f"another's token: {row}"
 
 
 def has_reached_its_shard(asked: Asked, *, has_faults: bool) -> bool:
     """Whether the call is to be put in order. Checks the answer of one that is not."""
-    assert len(asked.endings) == 1, f"not one answer: {asked}"
-    (ending,) = asked.endings
+    ending = asked.ending
     reason = ending.reason if isinstance(ending, HoldfastError) else None
     has_failed = reason is not None and may_pass(reason)
     if asked.timeout_s >= PATIENT_S and (has_failed or is_unknown(ending)):
         assert has_faults, f"it has failed without a fault: {asked}"
         assert reason is not Reason.DEADLINE, f"it has failed by the deadline of another call: {asked}"
     if asked.mistake is not Reason.INVALID and not is_permitted(asked.user, asked.operation):
-        assert (reason, is_unknown(ending)) == (Reason.PERMISSION_DENIED, False), f"not denied: {asked}"
+        is_denied = reason is Reason.PERMISSION_DENIED and not is_unknown(ending)
+        assert is_denied or asked.shares_error, f"not denied: {asked}"
         return False
+    if asked.shares_error:
+        return is_unknown(ending)
     assert reason is not Reason.PERMISSION_DENIED, f"denied in spite of its rights: {asked}"
     if asked.mistake:
         assert reason is asked.mistake or has_failed, f"not refused for its mistake: {asked}"
@@ -276,12 +340,13 @@ def has_reached_its_shard(asked: Asked, *, has_faults: bool) -> bool:
 
 async def _run(seed: int) -> Counter[str]:
     rng, counts = random.Random(seed), Counter[str]()
-    nodes = Nodes(rng, has_faults=seed % 2 == 1)
+    nodes = Nodes(rng, has_faults=seed % 3 > 0)
     generator, models = Generator(rng, nodes), [[Model(FakeStore(), {})] for _ in ENTRIES]
     try:
         for size in ROUND_SIZES:
-            calls = [generator.call() for _ in range(size)]
-            await asyncio.gather(*(call(nodes.each[rng.random() < 0.2], asked) for asked in calls))
+            made = generator.round(size)
+            await asyncio.gather(*(call(nodes.each[rng.random() < 0.15], rows) for rows in made))
+            calls = [asked for rows in made for asked in rows]
             await asyncio.sleep(10 * STEP_S)  # for the writes whose calls have ended in doubt
             served = [asked for asked in calls if has_reached_its_shard(asked, has_faults=nodes.has_faults)]
             for at, node in enumerate(nodes.each):
@@ -290,7 +355,7 @@ async def _run(seed: int) -> Counter[str]:
                 story = (asked for asked in calls if asked.shard == at)
                 assert models[at], "\n".join(("no order explains the calls:", *map(str, story)))
                 assert (traffic.in_flight_operations, traffic.in_flight_bytes) == (0, 0), "still in flight"
-            for (ending,) in (asked.endings for asked in calls):
+            for ending in (asked.ending for asked in calls):
                 is_error = isinstance(ending, HoldfastError)
                 counts[f"{ending.reason.name} {ending.outcome.name}" if is_error else "OK"] += 1
     finally:
@@ -299,7 +364,7 @@ async def _run(seed: int) -> Counter[str]:
 
 
 def run(seed: int) -> Counter[str]:
-    """Counts how the calls have ended. Odd seeds have faults. Raises AssertionError."""
+    """Counts how the calls have ended. Two of three seeds have faults. Raises AssertionError."""
     before = random.getstate()
     random.seed(seed)  # the gateway's pauses
     try:

@@ -16,6 +16,9 @@ FINDINGS = {
     "batch-loses-identity": "no order explains the calls",
     "batch-forgets-doubt": "no order explains the calls",
     "batch-mixes-callers": "denied in spite of its rights",
+    "row-loses-identity": "no order explains the calls",
+    "row-forgets-doubt": "no order explains the calls",
+    "rows-mix-callers": "not denied",
 }
 
 
