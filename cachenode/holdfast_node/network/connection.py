@@ -73,7 +73,7 @@ class Connection(asyncio.BufferedProtocol):
         self._waiting = b""  # for the pacer
         self._silent_checks = self._unopened_checks = 0
         self._backlog_bytes = self._discarded_bytes = 0
-        self._is_closed = False
+        self._is_closed = self._is_leaving = False
         self._valid_until = math.inf
         self._age_s = age_s
         self._timer: asyncio.TimerHandle | None = None
@@ -155,6 +155,8 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self.write(_NOT_HTTP2 if first[:3].isalpha() else b"")
             self.close()
+        if self._is_leaving:
+            self.say_goodbye()
 
     def _take_certificate(self, found: Any) -> None:
         common = [name for part in found.get("subject", ()) for kind, name in part if kind == "commonName"]
@@ -229,16 +231,20 @@ class Connection(asyncio.BufferedProtocol):
             self._backlog_bytes += int.from_bytes(unsent, sys.byteorder)
         return self._backlog_bytes < before
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a unary call is open, or may still be on its way."""
+        return self.grpc.is_busy if self.grpc else not (self.direct or self._is_closed)
+
     def _age(self) -> None:
         self.say_goodbye()
         self._timer = asyncio.get_running_loop().call_later(min(self._age_s, AGE_GRACE_S), self.abort)
 
     def say_goodbye(self) -> None:
-        """Asks the client to use another connection."""
+        """Asks the client to use another connection: now, or after its first bytes."""
+        self._is_leaving = True
         if (speaker := self.grpc or self.direct) is not None:
             speaker.say_goodbye()
-        elif not self._is_closed:
-            self.abort()
 
     def close(self) -> None:
         """Ends the output, and waits for the client to close.

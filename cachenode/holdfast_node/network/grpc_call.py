@@ -212,7 +212,7 @@ class GrpcCall(Call):
             raise self._cut_off()  # the call has ended
         is_compressed, data = self._buffer[0], bytes(memoryview(self._buffer)[5:end])
         del self._buffer[:end]
-        return self._decompressed(data) if is_compressed else data
+        return self._decompressed(data) if is_compressed and data else data
 
     def _decompressed(self, data: bytes) -> bytes:
         if self.encoding in (None, b"identity"):

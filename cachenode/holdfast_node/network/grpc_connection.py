@@ -28,6 +28,7 @@ ENCODING_BYTES_MAX: Final = 32
 """The same for the name of a compression."""
 PONG_S: Final = 0.005
 """The answer to a ping waits this long for a response to leave with. grpc-go pings after nearly every one."""
+_GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 
 
@@ -125,9 +126,8 @@ class GrpcConnection:
             call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX]
         self.h2.streams[number] = call
         port.calls.open += 1
-        if not (
-            fields.get(b"content-type", b"").startswith(b"application/grpc") and fields[b":method"] == b"POST"
-        ):
+        kind = fields.get(b"content-type", b"")
+        if fields[b":method"] != b"POST" or not (kind in _GRPC or kind.partition(b";")[0].strip() in _GRPC):
             call.refuse_http(fields[b":method"])
         elif (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
             message = f"the metadata of a call may have {limits.HEADER_BYTES_MAX} bytes, these have {size}"

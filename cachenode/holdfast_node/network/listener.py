@@ -6,6 +6,7 @@ A connection that stays silent is closed after SILENT_S, or earlier if many newe
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import socket
 from collections.abc import Callable
@@ -64,11 +65,21 @@ class Listener:
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
         self._stops = [netutil.add_accept_handler(each, self._accepted) for each in sockets]
 
-    def close(self) -> None:
-        """Stops listening. Idempotent."""
+    @property
+    def has_silent(self) -> bool:
+        return bool(self._silent)
+
+    def stop_listening(self) -> None:
+        """Refuses further connections. Those that the kernel has already opened are still served."""
         while self._sockets:
             self._stops.pop()()
-            self._sockets.pop().close()
+            with self._sockets.pop() as listening, contextlib.suppress(OSError):  # none is left
+                for _ in range(self._silent_max):
+                    self._accepted(*listening.accept())
+
+    def close(self) -> None:
+        """Stops listening, and closes the silent connections. Idempotent."""
+        self.stop_listening()
         for connection in list(self._silent):
             self._release(connection).close()
 

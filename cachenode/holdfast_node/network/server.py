@@ -85,7 +85,7 @@ class Server:
         self._opening: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._main: Port | None = None
-        self._has_warned = False
+        self._has_warned = self._is_draining = False
 
     def open(self, methods: Methods, for_devices: Methods, direct: Handler) -> None:
         """Starts to listen. Raises PortInUseError."""
@@ -148,6 +148,8 @@ class Server:
         settings, slot = self._config.tls, next(self._next_slot)
         age_s = math.inf if settings is None else settings.connection_age_ms / 1000
         connection = Connection(port, tls, age_s, partial(self._lost, slot))
+        if self._is_draining:
+            connection.say_goodbye()
         self._count += 1
         self._opening.add(task := self._loop.create_task(self._open(accepted, connection, slot)))
         task.add_done_callback(self._opening.discard)
@@ -176,40 +178,57 @@ class Server:
 
     # ---- shutdown ----
 
-    async def _connections(self) -> list[Connection]:
-        """Stops listening, and returns those that are open."""
-        while self._listeners:
-            self._listeners.pop().close()
-        await asyncio.gather(*self._opening)
+    def _connections(self) -> list[Connection]:
         return list(itertools.chain(*self._slots))
 
     async def drain(self) -> None:
-        """Asks all clients to go to other nodes, and waits for the unary calls that they have sent."""
-        for connection in await self._connections():
+        """Asks all clients to go to other nodes, and waits for the unary calls that they have sent.
+
+        A client that has only just connected is served too. A proxy would not take its call to another node.
+        """
+
+        def is_drained() -> bool:
+            is_opening = self._opening or any(listener.has_silent for listener in self._listeners)
+            return not (is_opening or any(each.is_busy for each in self._connections()))
+
+        self._is_draining = True
+        for listener in self._listeners:
+            listener.stop_listening()
+        await asyncio.gather(*self._opening)
+        for connection in self._connections():
             connection.say_goodbye()
-        await self._until(lambda each: each.grpc is None or not each.grpc.is_busy, DRAIN_S)
+        await self._until(is_drained, DRAIN_S)
 
     async def close(self) -> None:
         """Ends all calls and connections, after their last responses could leave."""
-        connections = await self._connections()
+        while self._listeners:
+            self._listeners.pop().close()
+        await asyncio.gather(*self._opening)
+        connections = self._connections()
         if self._tls is not None:
             with contextlib.suppress(OSError):
                 (self._config.data_dir / ADMIN_SOCKET).unlink()
-        await self._until(lambda each: not (each.direct or (each.grpc and each.grpc.h2.streams)), GRACE_S)
+        await self._until(
+            lambda: not any(each.direct or (each.grpc and each.grpc.h2.streams) for each in connections),
+            GRACE_S,
+        )
         tasks = [each.direct.task for each in connections if each.direct]
         for connection in connections:
             if connection.grpc is not None and self._main is not None:
                 stopped = error(Reason.STOPPED, "the node is shutting down")
                 connection.grpc.end_streams(self._main.methods.status_of(stopped))
+            connection.close()
+        await self._until(lambda: not self._count, GRACE_S)
+        for connection in self._connections():
             connection.abort()
-        await self._until(lambda _: False, GRACE_S)
+        await self._until(lambda: not self._count, GRACE_S)
         await asyncio.gather(*tasks, return_exceptions=True)
         if self._timer is not None:
             self._timer.cancel()
 
-    async def _until(self, is_done: Callable[[Connection], bool], seconds: float) -> None:
+    async def _until(self, is_done: Callable[[], bool], seconds: float) -> None:
         end = self._loop.time() + seconds
-        while self._loop.time() < end and not all(map(is_done, itertools.chain(*self._slots))):  # noqa: ASYNC110
+        while self._loop.time() < end and not is_done():  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
 
 
