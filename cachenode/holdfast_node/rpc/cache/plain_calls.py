@@ -4,8 +4,9 @@ The calls of one caller and shard are the rows of one GetMany or PutMany, as in 
 request, its decoding and most of protobuf's objects are then paid once for all of them.
 
 Invariants:
-- This way only passes on successes. A call that it cannot answer, for whatever reason, takes the general way,
-  which retries it and makes every error. Tests check that both ways give the same.
+- This way makes one attempt. A call that it cannot answer takes the general way, which retries it and makes
+  its error. Only a call without time for that gets the error of its columns. Tests check that both ways give
+  the same.
 - A put whose row may have taken effect goes on with the same session, sequence and not_after, and in doubt.
 """
 
@@ -19,6 +20,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
+from holdfast._shared import retry
 from holdfast._shared.protocol.wire import varint
 from holdfast.errors import HoldfastError
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -34,6 +36,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import General
 from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.rpc import errors
 
 ROWS_MIN: Final = 3
 """Fewer are cheaper as operations of their own."""
@@ -44,6 +47,9 @@ COLLECT_S: Final = 0.005
 
 An operation costs the nodes as much as twenty rows, so a busy node does more with fewer and larger ones.
 """
+LATE_S: Final = 2 * COLLECT_S
+LATE_SHARE: Final = 0.1
+"""A row is not tried again if its time left is below both LATE_S and this share of the time it has used."""
 _REST_BYTES_MAX: Final = 16  # of the fields of a Get after its key
 # Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
 _FIRST, _KEY, _KEY_TEXT = 0x0A, 0x12, 0x1A
@@ -66,6 +72,8 @@ def _level_of(rest: bytes) -> pb.Get | None:
 
 class _PlainCalls(ABC):
     """Collects rows, and divides them by caller and shard."""
+
+    _METHOD: str  # as the metrics name it
 
     def __init__(self, context: NodeContext, gateway: Gateway, header: Callable[[pb.Answers], bytes]) -> None:
         """header: encodes the field `header` of a response."""
@@ -134,7 +142,7 @@ class _PlainCalls(ABC):
         asked: Asked,
         rows: list[Row],
         general: General,
-        done: Callable[[Answered | HoldfastError], None],
+        done: Callable[[General, Answered | HoldfastError], None],
     ) -> None:
         """The operation has the earliest deadline of its rows. The others then go on alone."""
         first = min([row[2] for row in rows], key=attrgetter("deadline"))
@@ -147,18 +155,33 @@ class _PlainCalls(ABC):
             if self._timer is not None and not self._under_way:
                 self._timer.cancel()
                 self._timer = self._loop.call_soon(self._flush, general)
-            done(found)
+            if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
+                done(partial(self._go_on_unless_late, found, general), found)
+            else:
+                done(general, found)
 
         try:
             self._gateway.submit(asked, together, ended)
         except HoldfastError as refusal:
-            done(refusal.with_traceback(None))
+            done(general, refusal.with_traceback(None))
         else:
             self._under_way += 1
+
+    def _go_on_unless_late(self, problem: HoldfastError, general: General, data: bytes, call: Call) -> None:
+        """An attempt that gets no answer would hide the cause, and leave a refused put in doubt."""
+        now, traffic = self._context.now(), self._context.traffic
+        if call.deadline - now >= min(LATE_S, LATE_SHARE * (now - call.began)):
+            general(data, call)
+            return
+        traffic.called(self._METHOD, now - call.began)
+        traffic.failed(problem.reason)
+        call.finish(errors.status_of(problem))
 
 
 class PlainGets(_PlainCalls):
     """A plain Get has a short key and at most a level. It is read and answered as bytes."""
+
+    _METHOD = "Cache/Get"
 
     def take(self, data: bytes, call: Call, general: General) -> None:
         """Serves a Get, here or by `general`."""
@@ -194,7 +217,7 @@ class PlainGets(_PlainCalls):
             _each(rows, general)
             return
         operation = pb.Operation(get_many=pb.GetMany(keys=[row[0] for row in rows], get=get))
-        self._submit(Asked(namespace, operation), rows, general, partial(self._answer, rows, general))
+        self._submit(Asked(namespace, operation, is_once=True), rows, general, partial(self._answer, rows))
 
     def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
         if isinstance(found, HoldfastError):
@@ -202,7 +225,7 @@ class PlainGets(_PlainCalls):
             return
         many, header, now = found.result.many, self._header(found.answers), self._context.now()
         revisions, found_head = many.revisions[:], header + b"\x10\x01\x1a"  # `found`, and the tag of `item`
-        timed = self._context.traffic.timer_of("Cache/Get")
+        timed = self._context.traffic.timer_of(self._METHOD)
         for (key, _, call), revision, value, ttl_ms in zip(
             rows, revisions, many.values[:], many.ttl_ms[:], strict=False
         ):
@@ -231,6 +254,8 @@ class PlainGets(_PlainCalls):
 
 class PlainPuts(_PlainCalls):
     """A plain Put has a small value, and at most a time to live and a request id."""
+
+    _METHOD = "Cache/Put"
 
     def take(self, data: bytes, call: Call, general: General) -> None:
         """Serves a Put, here or by `general`."""
@@ -286,7 +311,7 @@ class PlainPuts(_PlainCalls):
         operation = pb.Operation(sequence=sequences[0], put_many=columns)
         asked = Asked(namespace, operation, session or gateway.session, b"", answered_below, is_once=True)
         own = None if session else (sequences, not_afters)
-        self._submit(asked, rows, general, partial(self._answer, rows, own, general))
+        self._submit(asked, rows, general, partial(self._answer, rows, own))
 
     def _answer(
         self,
@@ -305,7 +330,7 @@ class PlainPuts(_PlainCalls):
             _each(rows, general)
             return
         head, now = self._header(found.answers) + b"\x10", self._context.now()  # the tag of `revision`
-        timed = self._context.traffic.timer_of("Cache/Put")
+        timed = self._context.traffic.timer_of(self._METHOD)
         for row, revision in zip(rows, found.result.many.revisions[:], strict=True):
             call = row[2]
             if revision:

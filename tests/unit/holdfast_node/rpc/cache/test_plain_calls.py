@@ -33,11 +33,13 @@ class Finished(Call):
         self.end()
 
 
-async def together(handlers: Handlers, method: str, requests: list[bytes]) -> list[Any]:
+async def together(
+    handlers: Handlers, method: str, requests: list[bytes], timeout_s: float = 30
+) -> list[Any]:
     """Starts the calls in one turn. Returns their responses or statuses."""
     context, futures = handlers._context, []
     for data in requests:
-        call = Finished(context.caller(Credentials()), context.now(), 30)
+        call = Finished(context.caller(Credentials()), context.now(), timeout_s)
         call.future = asyncio.get_running_loop().create_future()
         futures.append(call.future)
         handlers.start(handlers.find(f"/holdfast.v1.Cache/{method}".encode()), data, call)
@@ -163,3 +165,57 @@ def test_a_row_is_refused_only_if_its_columns_were(tmp_path: Path, first: Any, o
     errors = [types.Error.FromString(dict(status.trailers)["holdfast-error-bin"]) for status in statuses]
     assert [status.code for status in statuses] == [Code.RESOURCE_EXHAUSTED] * 3
     assert [each.outcome for each in errors] == [outcome] * 3
+
+
+def failures(peers: Peers, tmp_path: Path, method: str, timeouts_s: list[float]) -> list[Any]:
+    """Calls of one turn, at a node without a replica: the reason and outcome of each, or None."""
+
+    async def main() -> list[Any]:
+        node = peers.serve(shard(9, 2))
+        node.context.feature_level = 3
+        methods = CacheService(node.context, node.gateway, node.channels).methods()
+        handlers = Handlers(node.context, config_of(tmp_path), methods)
+        data = pb.GetRequest(key={"key": b"k"}).SerializeToString()  # also the put of an empty value
+        found = await asyncio.gather(*(together(handlers, method, [data], each) for each in timeouts_s))
+        assert (node.in_flight, node.gateway._under_way) == ((0, 0), {})
+        return [cause_of(outcome) for (outcome,) in found]
+
+    return counted_time.run(main())
+
+
+def cause_of(outcome: Any) -> tuple[Reason, Outcome] | None:
+    if not isinstance(outcome, StatusError):
+        return None
+    found = types.Error.FromString(dict(outcome.trailers)["holdfast-error-bin"])
+    return Reason(found.reason), Outcome(found.outcome)
+
+
+@pytest.mark.parametrize("calls", [1, 3])
+def test_rows_have_no_more_patience_than_single_gets(tmp_path: Path, calls: int) -> None:
+    """If the columns used it up first, each row would begin again and reach its deadline."""
+    found = failures(Peers({2: [LOST]}), tmp_path, "Get", [3.0] * calls)
+
+    assert found == [(Reason.NO_QUORUM, Outcome.REFUSED)] * calls
+
+
+@pytest.mark.parametrize("calls", [1, 3])
+@pytest.mark.parametrize(
+    ("method", "outcome"), [("Get", Outcome.REFUSED), ("Put", Outcome.REFUSED), ("Put", Outcome.UNKNOWN)]
+)
+def test_rows_without_time_keep_the_answer_of_their_shard(
+    tmp_path: Path, method: str, outcome: Outcome, calls: int
+) -> None:
+    """Another attempt would hide the cause, and leave a refused put in doubt."""
+    peers = Peers({2: [error(Reason.NO_QUORUM, "m", outcome=outcome)]}, after_s=0.949)
+
+    assert failures(peers, tmp_path, method, [1.0] * calls) == [(Reason.NO_QUORUM, outcome)] * calls
+    assert len(peers.sent) == 1
+
+
+@pytest.mark.parametrize(("method", "outcome"), [("Get", Outcome.REFUSED), ("Put", Outcome.UNKNOWN)])
+def test_a_row_outlasts_the_deadline_of_its_neighbour(tmp_path: Path, method: str, outcome: Outcome) -> None:
+    """The columns end with the earliest one."""
+    peers = Peers({2: [None, DONE]})
+
+    assert failures(peers, tmp_path, method, [0.7, 1.0, 1.0]) == [(Reason.DEADLINE, outcome), None, None]
+    assert [operations for _, operations in peers.frames] == [1, 2]
