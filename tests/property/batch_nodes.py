@@ -1,6 +1,7 @@
 """Two nodes in one event loop with simulated time: real handlers, gateways, links, executors and shards.
 
 Each node leads one of two shards. Only the Raft groups are scripted, and the links run over queues.
+A scripted group names node 1 as its leader, so node 2 sends its own writes there first, as after an election.
 """
 
 from __future__ import annotations
