@@ -45,7 +45,7 @@ FEW_CALLS: Final = 100
 # The values of a call's headers. Beyond it: RESOURCE_EXHAUSTED. Beyond the second, GOAWAY.
 HEADER_BYTES_MAX: Final = 16 * KIB
 HEADER_BLOCK_BYTES_MAX: Final = 128 * KIB
-# Pings and settings between two checks, without a finished call between them. Beyond it: GOAWAY.
+# Pings and settings between two checks, without a response between them. Beyond it: GOAWAY.
 PINGS_MAX: Final = 10_000
 # Cancelled calls of one connection, after a burst of twice STREAMS_MAX. Beyond it: GOAWAY.
 RESETS_A_SECOND_MAX: Final = 10_000

@@ -287,6 +287,21 @@ async def test_pings_are_limited_between_answered_calls(node, monkeypatch):
 
 
 @beside_another_caller
+async def test_a_client_may_ping_after_each_response_of_a_stream(node, monkeypatch):
+    """grpc-go does, and a busy stream finishes no call."""
+    monkeypatch.setattr(limits, "PINGS_MAX", 10)
+    client = await node.connect()
+    number = client.start(call_block("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"))
+    body = client.responses[number].body
+    for _ in range(10):
+        body.clear()
+        client.send(h2.data(number, message(b":\x01*"), ends=False))  # list_services
+        await client.until(lambda: body)
+        await client.settle()
+    assert (client.goaways, client.responses[number].is_over) == ([], False)
+
+
+@beside_another_caller
 async def test_all_calls_of_a_connection_may_expire_at_once_but_a_flood_of_resets_ends_it(node):
     """Each deadline that passes at a client is a reset."""
     client, fields = await node.connect(), call_block(GET)

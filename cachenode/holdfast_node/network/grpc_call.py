@@ -291,6 +291,7 @@ class GrpcCall(Call):
             self._has_head = True
             owner.h2.send_headers(self._number, _HEAD)
         owner.h2.send_data(self._number, _PREFIX.pack(0, len(data)) + data)
+        owner.h2.unsolicited = 0
         owner.flush_soon()
         if owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or owner.h2.is_over:
             owner.blocked.add(self)
