@@ -8,14 +8,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import logging
 import socket
 from collections.abc import Callable
 
 from holdfast_raft.transport.tls import HANDSHAKE_BYTE
-from tornado import netutil
+
+log = logging.getLogger(__name__)
 
 SILENT_S = 10.0
 SILENT_MAX = 256
+RETRY_S = 0.1
+"""The pause after a failure to accept, such as for lack of file descriptors."""
+_ACCEPTS_MAX = 128  # in one pass of the loop
 _NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
@@ -23,11 +28,15 @@ class PortInUseError(OSError):
     """The node cannot listen on an address. The message contains it."""
 
 
-def bind(host: str, port: int, purpose: str) -> list[socket.socket]:
-    """Listening sockets for all addresses of the host; '::' includes IPv4. Raises PortInUseError."""
+def bind(host: str, port: int, purpose: str, *, adds_ipv6: bool = False) -> list[socket.socket]:
+    """Listening sockets for all addresses of the host; '::' includes IPv4. Raises PortInUseError.
+
+    adds_ipv6: '0.0.0.0' includes IPv6 too.
+    """
     sockets: list[socket.socket] = []
+    is_all = host == "::" or (adds_ipv6 and host == "0.0.0.0")  # noqa: S104 - only if it is configured
     try:
-        found = socket.getaddrinfo(None if host == "::" else host, port, flags=socket.AI_PASSIVE)
+        found = socket.getaddrinfo(None if is_all else host, port, flags=socket.AI_PASSIVE)
         left = dict.fromkeys((family, address) for family, *_, address in found)
         while left:
             (family, address), _ = left.popitem()
@@ -63,7 +72,9 @@ class Listener:
         self._serve = serve
         self._silent_max = silent_max
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
-        self._stops = [netutil.add_accept_handler(each, self._accepted) for each in sockets]
+        self._has_warned = False
+        for each in sockets:
+            self._listen(each)
 
     @property
     def has_silent(self) -> bool:
@@ -72,7 +83,7 @@ class Listener:
     def stop_listening(self) -> None:
         """Refuses further connections. Those that the kernel has already opened are still served."""
         while self._sockets:
-            self._stops.pop()()
+            self._loop.remove_reader(self._sockets[-1].fileno())
             with self._sockets.pop() as listening, contextlib.suppress(OSError):  # none is left
                 for _ in range(self._silent_max):
                     self._accepted(*listening.accept())
@@ -82,6 +93,27 @@ class Listener:
         self.stop_listening()
         for connection in list(self._silent):
             self._release(connection).close()
+
+    def _listen(self, listening: socket.socket) -> None:
+        if listening in self._sockets:
+            self._loop.add_reader(listening.fileno(), self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        try:
+            for _ in range(_ACCEPTS_MAX):
+                self._accepted(*listening.accept())
+        except BlockingIOError:  # none is waiting
+            self._has_warned = False
+        except OSError as problem:  # the socket stays readable, so the loop would spin
+            if not self._has_warned:
+                log.warning(
+                    "node.cannot_accept address=%s: %s. New connections wait; check the limit for open files",
+                    listening.getsockname(),
+                    problem.strerror,
+                )
+            self._has_warned = True
+            self._loop.remove_reader(listening.fileno())
+            self._loop.call_later(RETRY_S, self._listen, listening)
 
     def _accepted(self, connection: socket.socket, _address: object) -> None:
         if len(self._silent) >= self._silent_max:

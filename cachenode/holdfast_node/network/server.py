@@ -53,6 +53,7 @@ UNANSWERED_MS: Final = 10_000
 """The kernel ends a connection whose client takes no bytes for this long."""
 _SLOTS: Final = 14  # the connections are checked in this many groups
 _POLL_S: Final = 0.005
+_bind: Final = partial(bind, adds_ipv6=True)  # as the server of grpcio does
 
 
 def check_free(address: str) -> None:
@@ -60,7 +61,7 @@ def check_free(address: str) -> None:
 
     The port is opened last. This check reports a port in use before the data is loaded.
     """
-    for probe in bind(*split_address("address", address), "gRPC"):
+    for probe in _bind(*split_address("address", address), "gRPC"):
         probe.close()
 
 
@@ -102,9 +103,9 @@ class Server:
             handshake_pacer=Pacer(HANDSHAKES_S),
             direct=direct if config.direct else None,
         )
-        self._listen(bind(host, number, "gRPC"), main)
+        self._listen(_bind(host, number, "gRPC"), main)
         if config.direct and config.direct_port not in (0, number):
-            self._listen(bind(host, config.direct_port, "the direct path (`direct_port`)"), main)
+            self._listen(_bind(host, config.direct_port, "the direct path (`direct_port`)"), main)
         if config.device_port:
             devices = dataclasses.replace(
                 main,
@@ -118,7 +119,9 @@ class Server:
                 close_after_checks=round(300 / limits.CHECK_S),
                 trusts_nodes=False,
             )
-            self._listen(bind(host, config.device_port, "devices (`device_port`)"), devices, for_devices=True)
+            self._listen(
+                _bind(host, config.device_port, "devices (`device_port`)"), devices, for_devices=True
+            )
         if self._tls is not None and (local := _admin_socket(config.data_dir)):
             port = dataclasses.replace(main, is_local=True, direct=None)
             self._listeners.append(Listener([local], lambda accepted, _: self._serve(accepted, port, None)))

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import resource
 import socket
 
 import grpc
 import pytest
+from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node import limits
 from holdfast_node.network import listener, server
 from holdfast_node.network.listener import PortInUseError
@@ -55,3 +58,50 @@ def test_silent_and_surplus_connections_are_closed(tmp_path, monkeypatch) -> Non
                 )
 
     asyncio.run(main())
+
+
+def has_ipv6() -> bool:
+    with contextlib.suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):
+        return True
+    return False
+
+
+@pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
+def test_all_interfaces_include_those_of_ipv6(tmp_path) -> None:
+    """As with the servers of gRPC. For many clients, localhost is ::1."""
+    (port,) = free_ports(1)
+    config = config_of(tmp_path, address=f"0.0.0.0:{port}", insecure=True)
+
+    async def main() -> None:
+        async with one_node(config):
+            for host in ("127.0.0.1", "::1"):
+                reader, writer = await asyncio.open_connection(host, port)
+                with contextlib.closing(writer):
+                    writer.write(PREFACE)
+                    assert await reader.read(1)
+
+    asyncio.run(main())
+
+
+def test_a_port_without_file_descriptors_warns_once_and_serves_later(caplog, monkeypatch) -> None:
+    """The connection waits in the kernel. An attempt in each pass of the loop would fill the log."""
+    monkeypatch.setattr(listener, "RETRY_S", 0)
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)
+
+    async def main() -> None:
+        served, sockets = asyncio.Queue(), listener.bind("127.0.0.1", 0, "a test")
+        port = listener.Listener(sockets, lambda connection, _: served.put_nowait(connection))
+        with contextlib.closing(port), socket.create_connection(sockets[0].getsockname()) as client:
+            client.send(b"x")
+            resource.setrlimit(resource.RLIMIT_NOFILE, (0, files[1]))
+            try:
+                for _ in range(20):
+                    await asyncio.sleep(0)
+            finally:
+                resource.setrlimit(resource.RLIMIT_NOFILE, files)
+            with await asyncio.wait_for(served.get(), 30) as connection:
+                assert connection.recv(1) == b"x"
+
+    asyncio.run(main())
+    (record,) = (each for each in caplog.records if each.levelno >= logging.WARNING)
+    assert "Too many open files" in record.getMessage()
