@@ -92,7 +92,7 @@ public final class Holdfast implements AutoCloseable {
   }
 
   /**
-   * Reports all keys with a prefix and then each change once, also when nodes fail. If a response has `reset`, forget
+   * Reports all keys with a prefix and then each change once, also when nodes fail. If a response has `start_over`, forget
    * the keys that you have: all follow again. Throws when its thread is interrupted or the request is refused.
    */
   public void watch(String namespace, String prefix, Consumer<WatchPrefixResponse> apply) throws InterruptedException {

@@ -96,7 +96,7 @@ class Holdfast {
 
   /**
    * Yields responses with all keys of a prefix and then each change once, also when nodes fail. If a response has
-   * `reset`, forget the keys that you have: all follow again. Throws if the request is refused.
+   * `startOver`, forget the keys that you have: all follow again. Throws if the request is refused.
    */
   async *watch({ namespace = "default", prefix = "" }) {
     const request = { namespace, prefixText: prefix, orSnapshot: true, text: true };

@@ -4,8 +4,8 @@ const { Holdfast } = require("./holdfast.js");
 
 async function main() {
   const client = await Holdfast.connect(process.argv[2]);
-  for await (const { reset, events } of client.watch({ prefix: process.argv[3] })) {
-    if (reset) console.log("reset");
+  for await (const { startOver, events } of client.watch({ prefix: process.argv[3] })) {
+    if (startOver) console.log("start over");
     for (const { kind, keyText, valueText } of events) console.log(kind, keyText, valueText ?? "");
   }
 }

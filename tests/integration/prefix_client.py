@@ -38,7 +38,7 @@ class PrefixClient:
 
     def take(self):
         response = next(self.call)
-        if response.reset:
+        if response.start_over:
             self.table, self.resets, self.is_caught_up = {}, self.resets + 1, False
         for event in response.events:
             value = event.value if event.HasField("value") else None

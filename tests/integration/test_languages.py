@@ -141,7 +141,7 @@ def test_the_watch_of_the_example_misses_and_repeats_nothing(
             f"KIND_SNAPSHOT {PREFIX}{half}0 new",
             *(f"KIND_PUT {PREFIX}{half}{number} new" for number in (1, 2, 3)),
         ], lines
-    assert lines.count("reset") == 1
+    assert lines.count("start over") == 1
 
 
 @pytest.fixture(scope="module")
@@ -211,7 +211,7 @@ def answer(words: list[str]) -> str:
         assert command.stdout
         assert command.stderr
         if "Watch/WatchPrefix" in words[-1]:
-            first = next((line for line in command.stdout if "reset" in line), "")
+            first = next((line for line in command.stdout if re.search("start_over|startOver", line)), "")
             command.kill()
             assert first, command.stderr.read()
             return first

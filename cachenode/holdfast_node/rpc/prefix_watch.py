@@ -200,7 +200,7 @@ class PrefixWatch:
         self._began_ms = math.ceil(1000 * context.now())
         self._has_caught_up = False
         self._new_response()
-        self._response.reset = self._request.or_snapshot
+        self._response.start_over = self._request.or_snapshot
 
     def _resume(self) -> None:
         try:
@@ -210,7 +210,7 @@ class PrefixWatch:
                 raise
         else:
             self._parts = [_Part(places, position) for places, position in found]
-            self._response.reset = False
+            self._response.start_over = False
 
     # ---- parts ----
 

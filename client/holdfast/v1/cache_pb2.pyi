@@ -2446,7 +2446,7 @@ class WatchPrefixRequest(_message.Message):
     is set, otherwise from now. Then every change that is made after the first response has arrived is sent.
     """
     or_snapshot: _builtins.bool
-    """If `point` is absent, or whenever the changes to send are no longer kept: send `reset`, all existing keys as
+    """If `point` is absent, or whenever the changes to send are no longer kept: send `start_over`, all existing keys as
     SNAPSHOT events, and then the changes, without a gap. Default: false.
     """
     with_previous: _builtins.bool
@@ -2481,17 +2481,17 @@ class WatchPrefixResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    RESET_FIELD_NUMBER: _builtins.int
+    START_OVER_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     POINT_FIELD_NUMBER: _builtins.int
-    reset: _builtins.bool
+    start_over: _builtins.bool
     """A snapshot begins: forget all keys of the prefix. It can come at any time, also during another snapshot, but only
     with `or_snapshot`. To keep serving the old keys meanwhile, fill a new table and switch to it at `caught_up`.
     """
     caught_up: _builtins.bool
     """The snapshot, if any, is complete, and every change that was acknowledged before the call or that snapshot began
-    has been sent. Set once in a call, and once more after each later `reset`.
+    has been sent. Set once in a call, and once more after each later `start_over`.
     """
     point: _builtins.bytes
     """Where to resume after this response, in all shards. Always set. Opaque, and valid at every node. A point from the
@@ -2507,14 +2507,14 @@ class WatchPrefixResponse(_message.Message):
     def __init__(
         self,
         *,
-        reset: _builtins.bool = ...,
+        start_over: _builtins.bool = ...,
         events: _abc.Iterable[Global___Event] | None = ...,
         caught_up: _builtins.bool = ...,
         point: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "point", b"point", "reset", b"reset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "point", b"point", "start_over", b"start_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -165,7 +165,7 @@ func Why(err error) *pb.Error {
 	return nil
 }
 
-// Watch reports all keys with a prefix and then each change once, also when nodes fail. If a response has Reset_,
+// Watch reports all keys with a prefix and then each change once, also when nodes fail. If a response has StartOver,
 // forget the keys that you have: all follow again. Watch returns when ctx ends or the request is refused.
 func (c *Client) Watch(ctx context.Context, namespace, prefix string, apply func(*pb.WatchPrefixResponse)) error {
 	request := &pb.WatchPrefixRequest{Namespace: namespace, Prefix: []byte(prefix), OrSnapshot: true}

@@ -19,8 +19,8 @@ func main() {
 		log.Fatal(err)
 	}
 	log.Fatal(client.Watch(ctx, "default", os.Args[2], func(response *pb.WatchPrefixResponse) {
-		if response.Reset_ {
-			fmt.Println("reset")
+		if response.StartOver {
+			fmt.Println("start over")
 		}
 		for _, event := range response.Events {
 			fmt.Println(event.Kind, string(event.Key), string(event.Value))
