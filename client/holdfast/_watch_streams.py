@@ -117,7 +117,7 @@ class WatchSubscriptions:
             return
         shard = self._session.map.at(watch.namespace, part.keys.start)
         if shard is not None and self._session.map.units_of(watch.namespace) != watch.units:
-            message = f"namespace {watch.namespace!r} was dropped and created again: start a new watch"
+            message = f"namespace {watch.namespace!r} was deleted and created again: start a new watch"
             watch.fail(error(Reason.COMPACTED, message))
             return
         if shard is None or not shard.range.covers(part.keys):

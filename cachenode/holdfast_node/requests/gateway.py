@@ -431,16 +431,30 @@ class Gateway:
 
     def _give_up(self, request: Request) -> None:
         failure = self._attempts_of(request).error()
-        has_no_record = failure.reason is Reason.TOO_LATE or is_below_mark(failure.reason, failure.message)
-        if request.asked.session and has_no_record:
-            message = f"{failure.message}; an earlier attempt under this request id may have taken effect"
-            failure = error(failure.reason, message, outcome=Outcome.UNKNOWN, field=failure.field)
+        if request.asked.session:
+            failure = _under_request_id(failure)
         self.cancel(request)
         request.attempts = None
         request.done(failure)
 
     def _call_at(self, when: float, act: Callable[[], None]) -> None:
         self._loop.call_later(when - self._context.now(), act)
+
+
+def _under_request_id(failure: HoldfastError) -> HoldfastError:
+    """The failure of a write whose identity the caller has chosen. It names the rule that was missed."""
+    doubt = "an earlier attempt under this request id may have taken effect"
+    outcome: Outcome | None = Outcome.UNKNOWN
+    if failure.reason is Reason.TOO_LATE:
+        advice = f"{doubt}. not_after_ms is a time in ms since 1970, like header.stamp_ms"
+    elif is_below_mark(failure.reason, failure.message):
+        advice = f"{doubt}. answered_below must not pass a sequence that you still wait for"
+    elif failure.reason is Reason.SEQUENCE_REUSED:
+        advice = "repeat a write unchanged, and count one sequence for each write and each row of a PutMany"
+        outcome = failure.outcome
+    else:
+        return failure
+    return error(failure.reason, f"{failure.message}; {advice}", outcome=outcome, field=failure.field)
 
 
 def _first_place(op: Op) -> bytes:

@@ -67,11 +67,11 @@ def decode(subject: Subject, data: bytes) -> list[tuple[KeyRange, Position]]:
     if point.subject != ours.subject:
         raise _refused(f"is not of the prefix {subject.prefix[:40]!r} in namespace {subject.namespace!r}")
     if other := other_origin("", point.incarnation, "", ours.incarnation):
-        raise _compacted(f"the point is of {other}")
+        raise compacted(f"the point is of {other}")
     if point.units != ours.units:
         raise created_again(subject.namespace)
     if not point.groups:
-        raise _compacted("the point is from the middle of a snapshot")
+        raise compacted("the point is from the middle of a snapshot")
     if not len(point.cuts) + 1 == len(point.groups) == len(point.revisions) <= limits.WATCHES_PER_STREAM_MAX:
         raise _damaged()
     places = subject.places
@@ -85,10 +85,11 @@ def decode(subject: Subject, data: bytes) -> list[tuple[KeyRange, Position]]:
 
 def created_again(namespace: str) -> HoldfastError:
     """The error of a watch whose places were computed with other units than the namespace has now."""
-    return _compacted(f"namespace {namespace!r} was dropped and created again")
+    return compacted(f"namespace {namespace!r} was deleted and created again")
 
 
-def _compacted(why: str) -> HoldfastError:
+def compacted(why: str) -> HoldfastError:
+    """The error of a watch that only a snapshot can continue."""
     return error(Reason.COMPACTED, f"{why}; start with a snapshot (or_snapshot)")
 
 

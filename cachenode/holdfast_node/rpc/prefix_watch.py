@@ -331,7 +331,9 @@ class PrefixWatch:
                 self._begin()
                 return
             else:
-                raise failure
+                raise prefix_point.compacted(
+                    "the changes to send are no longer kept, or the namespace was deleted and created again"
+                )
 
     def _plan_retry(self, part: _Part, failure: HoldfastError) -> None:
         assert part.shard is not None, "a watch was attempted"

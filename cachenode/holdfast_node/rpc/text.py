@@ -1,7 +1,7 @@
 """Adds keys and values as text to responses, for callers that request it.
 
-Bytes that are not UTF-8 are not converted. A response holds at most TEXT_BYTES_MAX of text, so that together
-with the same data in bytes it stays below 4 MiB, the default message limit of gRPC clients.
+Bytes that are not UTF-8 are not converted. The text of a response is limited, so that together with the same
+data in bytes it stays below 4 MiB, the default message limit of gRPC clients.
 """
 
 from __future__ import annotations
@@ -14,20 +14,22 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 
 TEXT_BYTES_MAX = limits.MIB
+"""For the response of a unary call."""
+SLICE_WITH_TEXT_BYTES_MAX = 3 * limits.MIB
+"""For a slice of a watch, bytes included. Only previous values can make a slice reach it."""
 _FIELDS = ("key", "value", "previous")
 
 
 class _Writer:
-    """Fills the text fields of messages until TEXT_BYTES_MAX is reached."""
+    """Fills the text fields of messages until `room` bytes are used."""
 
-    def __init__(self, names: Sequence[str] = _FIELDS) -> None:
-        self._names = names
-        self._room = TEXT_BYTES_MAX
+    def __init__(self, room: int) -> None:
+        self._room = room
 
-    def fill(self, message: Any) -> None:
+    def fill(self, message: Any, names: Sequence[str] = _FIELDS) -> None:
         """Sets key_text, value_text and previous_text from the fields in bytes."""
         fields = message.DESCRIPTOR.fields_by_name
-        for name in self._names:
+        for name in names:
             if name + "_text" not in fields or (fields[name].has_presence and not message.HasField(name)):
                 continue
             data: bytes = getattr(message, name)
@@ -42,14 +44,14 @@ class _Writer:
 
 def add_text(response: Any, *, keys_only: bool = False) -> None:
     """Adds text to the response of a unary call. keys_only: the response is of a scan without values."""
-    writer = _Writer(("key",) if keys_only else _FIELDS)
+    writer = _Writer(TEXT_BYTES_MAX)
     match response:
         case pb.GetResponse():
             if response.found:
                 writer.fill(response.item)
         case pb.ScanResponse():
             for item in response.page.items:
-                writer.fill(item)
+                writer.fill(item, ("key",) if keys_only else _FIELDS)
         case pb.TxnResponse():
             for result in response.result.results:
                 writer.fill(result)
@@ -60,8 +62,11 @@ def add_text(response: Any, *, keys_only: bool = False) -> None:
             writer.fill(response)
 
 
-def event_with_text(event: bytes) -> bytes:
-    """Adds text to an encoded holdfast.v1.Event."""
-    message = pb.Event.FromString(event)
-    _Writer().fill(message)
-    return message.SerializeToString()
+def events_with_text(events: Sequence[bytes]) -> list[bytes]:
+    """Adds text to the encoded events of a slice. Previous values get the room that is left."""
+    writer = _Writer(SLICE_WITH_TEXT_BYTES_MAX - sum(map(len, events)))
+    messages = [pb.Event.FromString(event) for event in events]
+    for name in _FIELDS:
+        for message in messages:
+            writer.fill(message, (name,))
+    return [message.SerializeToString() for message in messages]

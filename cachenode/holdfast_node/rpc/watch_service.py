@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 
 from holdfast._shared.network.direct import EOF
 from holdfast.errors import HoldfastError, Reason, error
@@ -36,7 +35,7 @@ from holdfast_node.requests.unsent import STALLED_S
 from holdfast_node.requests.watch_link import relay
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.prefix_watch import PrefixWatch
-from holdfast_node.rpc.text import event_with_text
+from holdfast_node.rpc.text import events_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
 from holdfast_node.shard.watcher import ReplayRoom, Watcher, WatchSlice
@@ -83,16 +82,14 @@ class WatchService:
 class _Watch:
     """One watch of a stream. `watcher` is None until the hub has accepted it."""
 
-    __slots__ = ("convert_event", "number", "scan", "shard", "watcher")
+    __slots__ = ("has_text", "number", "scan", "shard", "watcher")
 
-    def __init__(
-        self, number: int, shard: Shard, scan: Op, convert_event: Callable[[bytes], bytes] | None
-    ) -> None:
-        """scan: needs the same rights. convert_event: applied to each encoded event."""
+    def __init__(self, number: int, shard: Shard, scan: Op, *, has_text: bool) -> None:
+        """scan: needs the same rights. has_text: its events get text fields."""
         self.scan = scan
         self.number = number
         self.shard = shard
-        self.convert_event = convert_event
+        self.has_text = has_text
         self.watcher: Watcher | None = None
 
 
@@ -196,7 +193,7 @@ class WatchStream:
         if isinstance(shard, HoldfastError):
             raise shard
         point = self._point_of(start, shard)
-        watch = _Watch(number, shard, scan, event_with_text if start.text else None)
+        watch = _Watch(number, shard, scan, has_text=start.text)
         watch.watcher = shard.hub.subscribe(
             places,
             lambda part: self._deliver(watch, part),
@@ -247,8 +244,8 @@ class WatchStream:
     # ---- slices ---------------------------------------------------------------------
 
     def _deliver(self, watch: _Watch, part: WatchSlice) -> None:
-        if watch.convert_event is not None:
-            part = part._replace(events=list(map(watch.convert_event, part.events)))
+        if watch.has_text:
+            part = part._replace(events=events_with_text(part.events))
         self._queue.append((watch, watch.number, part))
         self._wake.set()
 

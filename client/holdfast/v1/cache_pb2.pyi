@@ -2446,8 +2446,8 @@ class WatchPrefixRequest(_message.Message):
     is set, otherwise from now. Then every change that is made after the first response has arrived is sent.
     """
     or_snapshot: _builtins.bool
-    """If `point` is absent, or whenever the changes to send are no longer kept: send `start_over`, all existing keys as
-    SNAPSHOT events, and then the changes, without a gap. Default: false.
+    """If `point` is absent, or whenever the changes to send are no longer kept: send `start_over`, all existing keys
+    as SNAPSHOT events, and then the changes, without a gap. Default: false.
     """
     with_previous: _builtins.bool
     """As in WatchStart."""
@@ -2573,7 +2573,9 @@ class Event(_message.Message):
     deadline_ms: _builtins.int
     """PUT, SNAPSHOT, TOUCHED: deadline by the group's clock, ms. 0: does not expire."""
     key_text: _builtins.str
-    """With WatchStart.text: key, value and previous as text. Absent: not UTF-8, or nothing to show."""
+    """With WatchStart.text: key, value and previous as text. Absent: not UTF-8, or nothing to show. With
+    with_previous also if the response would exceed 3 MiB.
+    """
     value_text: _builtins.str
     previous_text: _builtins.str
     def __init__(

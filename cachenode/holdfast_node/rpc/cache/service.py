@@ -186,9 +186,11 @@ def _failure_of(found: list[many.Found]) -> HoldfastError | None:
     if len(rows) < len(found):
         return None
     worst = max(rows, key=lambda row: (row.outcome is Outcome.UNKNOWN, row.reason not in _SURE))
+    is_of_all_rows = all(row.message == worst.message for row in rows)
+    which = "" if is_of_all_rows else f"no row has succeeded; row {rows.index(worst)}: "
     return error(
         worst.reason,
-        f"no row has succeeded; row {rows.index(worst)}: {worst.message}",
+        which + worst.message,
         outcome=worst.outcome,
         field=worst.field,
         retry_after_ms=worst.retry_after_ms,

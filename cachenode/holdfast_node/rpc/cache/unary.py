@@ -60,13 +60,14 @@ def _check_name(name: pb.RequestId, rows: int = 1) -> None:
     if len(name.session) != limits.SESSION_ID_BYTES:
         found = len(name.session)
         raise messages.invalid(
-            "request_id.session", f"must be {limits.SESSION_ID_BYTES} bytes, these are {found}"
+            "request_id.session", f"must have {limits.SESSION_ID_BYTES} bytes, but has {found}"
         )
     if not 1 <= name.sequence <= limits.SEQUENCE_MAX - (rows - 1):
         raise messages.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
     if not 1 <= name.not_after_ms < 2**63:
         raise messages.invalid(
-            "request_id.not_after_ms", "is required: header.stamp_ms of an earlier answer, plus your patience"
+            "request_id.not_after_ms",
+            "is required: header.stamp_ms of an earlier answer, plus the time for retries",
         )
     if name.answered_below > name.sequence:
         raise messages.invalid(
@@ -289,12 +290,10 @@ def rows_of_put(request: pb.PutManyRequest) -> Rows:
 
 def _checked_size(request: Any, field: str, total: int) -> int:
     if not 1 <= total <= limits.MANY_ROWS_MAX:
-        raise messages.invalid(field, f"must have 1 to {limits.MANY_ROWS_MAX} items, these are {total}")
+        raise messages.invalid(field, f"must have 1 to {limits.MANY_ROWS_MAX} items, but has {total}")
     size_bytes: int = request.ByteSize()
     if size_bytes > limits.MANY_REQUEST_BYTES_MAX:
-        message = (
-            f"may have {limits.MANY_REQUEST_BYTES_MAX} bytes, these are {size_bytes}: make several calls"
-        )
+        message = f"may have {limits.MANY_REQUEST_BYTES_MAX} bytes, but has {size_bytes}: make several calls"
         raise messages.invalid(field, message)
     return size_bytes
 

@@ -43,7 +43,7 @@ def test_a_stored_point_keeps_its_meaning() -> None:
         ({"namespace": "another"}, Reason.INVALID, "in namespace 'another'"),
         ({"prefix": b"p"}, Reason.INVALID, "is not of the prefix b'p'"),
         ({"incarnation": 8}, Reason.COMPACTED, "created again as 8"),
-        ({"units": HASHED.units}, Reason.COMPACTED, "dropped and created again"),
+        ({"units": HASHED.units}, Reason.COMPACTED, "deleted and created again"),
     ],
 )
 def test_a_point_of_something_else_is_refused(other: dict[str, object], reason: Reason, cause: str) -> None:

@@ -12,6 +12,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import placement_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
+from holdfast_node import limits
 
 from tests.integration.prefix_client import WITHIN_S, PrefixClient
 from tests.integration.process_cluster import eventually
@@ -69,6 +70,9 @@ def test_a_snapshot_and_later_changes_cover_64_hashed_shards(tmp_path: Path) -> 
         assert (wide.end()[0], unit.end()[0], unit.changes) == ("NOT_FOUND", "NOT_FOUND", {b"d7/k": [b"new"]})
         create(channel, 1, name="wide", hashed=True, unit_parts=1, replicas=1)
         assert (wide.open(channel).catch_up().resets, wide.table) == (2, {})
+        unit.request["or_snapshot"] = False
+        status, message = unit.open(channel).end()
+        assert (status, "deleted and created again" in message) == ("OUT_OF_RANGE", True), message
 
     on_a_node(tmp_path, scenario)
 
@@ -90,6 +94,36 @@ def test_options_shape_the_events_and_the_point_advances_without_events(tmp_path
         before = full.point
         put(channel, "elsewhere", "")
         assert full.until(lambda: full.point != before).changes == {b"p/k": [b"2"]}
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_the_largest_value_arrives_as_text(tmp_path: Path) -> None:
+    """A client that reads only the text would take it for empty."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        put(channel, "k", "v" * limits.VALUE_BYTES_MAX)
+
+        (event,) = PrefixClient(text=True, or_snapshot=True).open(channel).take().events
+
+        assert len(event.value_text) == limits.VALUE_BYTES_MAX
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_text_does_not_make_a_response_too_large_for_the_client(tmp_path: Path) -> None:
+    """It would fail at the same change after every resume. Keys get their text before previous values do."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        keys = [f"k{number}" for number in range(4)]
+        for key in keys:
+            put(channel, key, "v" * 900_000)
+        watch = PrefixClient(text=True, with_previous=True).open(channel).catch_up()
+
+        CacheStub(channel).Delete(pb.DeleteRequest(prefix_text="k"), timeout=WITHIN_S)
+
+        events = next(response.events for response in iter(watch.take, None) if response.events)
+        assert [event.key_text for event in events] == keys
 
     on_a_node(tmp_path, scenario)
 

@@ -35,7 +35,7 @@ def test_an_event_gets_text_beside_its_bytes() -> None:
     """This covers key, value and previous value."""
     event = pb.Event(kind=pb.Event.KIND_PUT, key=b"k", value=b"v", previous=b"\xfe", revision=3)
 
-    found = pb.Event.FromString(text.event_with_text(event.SerializeToString()))
+    found = pb.Event.FromString(*text.events_with_text([event.SerializeToString()]))
 
     assert (found.key_text, found.value_text, found.HasField("previous_text")) == ("k", "v", False)
     assert (found.key, found.value, found.previous, found.revision) == (b"k", b"v", b"\xfe", 3)

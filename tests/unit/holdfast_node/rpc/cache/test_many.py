@@ -200,6 +200,14 @@ def test_a_call_without_any_success_fails_with_the_most_doubtful_outcome() -> No
     assert error_in(repeated).outcome == Outcome.UNKNOWN
 
 
+def test_a_fault_of_the_whole_call_blames_no_row() -> None:
+    """The caller would search that row for the mistake."""
+    request = puts(3)
+    request.namespace = "absent"
+
+    assert error_in(Others(lambda _: DONE).ask(request)).message == "no namespace is called 'absent'"
+
+
 def test_a_repeat_by_the_grpc_client_leaves_refused_rows_in_doubt() -> None:
     """Its earlier attempt may have written them."""
     response = Others(lambda row: FULL if row else DONE).ask(puts(2), is_repeated=True)

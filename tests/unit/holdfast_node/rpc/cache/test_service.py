@@ -259,6 +259,8 @@ def test_a_write_under_a_request_id_takes_effect_once(tmp_path: Path) -> None:
         assert (first.number, second.number, second.revision) == (5, 5, first.revision)
         assert (reused.reason, reused.outcome) == (Reason.SEQUENCE_REUSED, Outcome.REFUSED)
         assert (late.reason, late.outcome) == (Reason.TOO_LATE, Outcome.UNKNOWN)
+        assert "each row of a PutMany" in reused.message
+        assert "ms since 1970" in late.message
 
     on_node(tmp_path, scenario)
 
@@ -280,6 +282,7 @@ def test_a_duplicate_of_an_answered_write_is_neither_applied_nor_reported_as_ref
         _, late = await refusal(increment(1))
 
         assert (late.reason, late.outcome) == (Reason.SEQUENCE_REUSED, Outcome.UNKNOWN)
+        assert "answered_below must not pass" in late.message
         assert (await increment(2, 2)).number == 2
         assert (await increment(4)).number == 4
 
