@@ -188,7 +188,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         data_dir=Path(top["data_dir"]).expanduser(),
         init=top["init"] or top["restore"],
         restore=top["restore"],
-        join_token=top["join_token"].strip(),
+        join_token=top["join_token"],
         **auth,
         audit=_audit(audit, top["data_dir"]),
         initial_level=top["initial_level"],

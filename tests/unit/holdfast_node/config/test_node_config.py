@@ -281,9 +281,3 @@ def test_any_document_is_accepted_or_refused_with_a_typed_error(key: str, value:
         raw[name] = value
     with suppress(ConfigError):
         from_mapping(raw)
-
-
-def test_a_join_token_loses_the_spaces_around_it() -> None:
-    """HTTP/2 refuses a header that ends with one."""
-    raw = {"join": "127.0.0.1:1", "address": "127.0.0.1:2", "http_address": "127.0.0.1:3", "data_dir": "d"}
-    assert from_mapping({**raw, "join_token": " secret \n"}).join_token == "secret"
