@@ -13,12 +13,12 @@ from tests.planted.planting import Bug, Edit, plant
 SECTION, METHODS = "holdfast._shared.documents.section", "holdfast._shared.documents.methods"
 EDITS = {
     "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
-    "one-too-many": Edit(SECTION, "[path].revision > revision", "[path].revision >= revision"),
-    "last-change-only": Edit(SECTION, "[path].revision > revision", "[path] == self._last"),
+    "one-too-many": Edit(SECTION, "set_at > revision", "set_at >= revision"),
+    "last-change-only": Edit(SECTION, "set_at > revision", "set_at == self._last[0]"),
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
     "blind-write": Edit(METHODS, "compare_and_set=swap", "put={'value': swap.value}"),
     "stale-read": Edit(
-        METHODS, "device.encode(), get=cache.Get()", "device.encode(), get={'level': 'LEVEL_ANY'}"
+        "holdfast_node.rpc.device_reads", "Final = pb.Get()", "Final = pb.Get(level='LEVEL_ANY')"
     ),
     "deaf-after-split": Edit(
         "holdfast_node.devices.signals", "self.is_over = True\n        self.set()", "pass"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import methods
@@ -24,53 +24,79 @@ LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
 
 
 class Shared(NamedTuple):
-    """What all calls use. schemas: by namespace, each with the time until which it is valid."""
+    """What all calls use.
+
+    Attributes:
+        read: takes namespace, key and call. Gives value, revision and the time of the shard.
+        schemas: by namespace, each with the time until which it is valid.
+        large: held by the call whose turn it is to work on a large document.
+    """
 
     context: NodeContext
     gateway: Gateway
+    read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, int]]]
     schemas: dict[str, tuple[float, str]]
-    large: asyncio.Semaphore
+    large: asyncio.Lock
 
 
 class ClusterStore:
     """The rights of the caller must have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call) -> None:
-        self._context, self._gateway, self._schemas, self._large = shared
+        self._context, self._gateway, self._read, self._schemas, self._large = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace)
-        self._call, self._began, self._deadline = call, call.began, call.deadline
+        self._call, self._answered_at = call, call.began
         self._is_large = False
-        self.now_ms = self.elapsed_ms = 0
+        self.now_ms = 0
 
-    @contextlib.asynccontextmanager
-    async def holding(self, lock: asyncio.Semaphore) -> AsyncIterator[None]:
-        """Raises DEADLINE. Not an asyncio.Lock: that one seems free while it passes to the next in line."""
+    @property
+    def elapsed_ms(self) -> int:
+        return int(1000 * (self._answered_at - self._call.began))
+
+    async def wait_for(self, lock: asyncio.Lock) -> None:
+        """Acquires the lock. Raises DEADLINE."""
         try:
-            async with (
-                asyncio.timeout(self._deadline - self._context.now())
-                if lock.locked()
-                else contextlib.nullcontext()
-            ):
+            async with asyncio.timeout(self._call.deadline - self._context.now()):
                 await lock.acquire()
         except TimeoutError:
             raise error(Reason.DEADLINE, "the deadline passed while other calls came first") from None
-        try:
-            yield
-        finally:
-            lock.release()
 
     async def make_way(self, size_bytes: int) -> None:
         """Call before working on this much JSON. A batch of large calls in a row would cause elections."""
-        self._is_large |= size_bytes > LARGE_BYTES
-        if self._is_large:
-            async with self.holding(self._large):
+        if self._is_large or size_bytes > LARGE_BYTES:
+            self._is_large = True
+            await self.wait_for(self._large)
+            try:
                 await asyncio.sleep(LARGE_PAUSE_S)
+            finally:
+                self._large.release()
 
-    async def ask(self, operation: pb.Operation) -> pb.Result:
-        step = Call(self._caller, self._context.now())  # the memory of its answer is released after it
-        step.deadline = self._deadline
+    def _step(self) -> Call:
+        """The call for one operation. Ending it releases the memory of the answer."""
+        step = Call(self._caller, self._context.now())
+        step.deadline = self._call.deadline
         if step.deadline <= step.began or self._call.is_over:
             raise error(Reason.DEADLINE, "the deadline passed while other calls changed the document")
+        return step
+
+    def _answered(self, stamp_ms: int) -> None:
+        self.now_ms, self._answered_at = stamp_ms or self._context.wall_ms(), self._context.now()
+
+    async def read(self, key: bytes) -> tuple[bytes, int]:
+        step = self._step()
+        try:
+            value, revision, stamp_ms = await self._read(self._namespace, key, step)
+        finally:
+            step.end()
+        self._answered(stamp_ms)
+        await self.make_way(len(value))
+        return value, revision
+
+    async def ask(self, operation: pb.Operation) -> pb.Result:
+        # A batch first computes all its documents, then starts all its writes. Each pass of the loop is
+        # shorter, and the processor's caches make both parts faster.
+        await asyncio.sleep(0)
+        step = self._step()
         try:
             answers, result = await self._gateway.ask(Asked(self._namespace, operation), step)
         except ConditionFailedError:
@@ -78,9 +104,8 @@ class ClusterStore:
             raise
         finally:
             step.end()
-        self.now_ms = answers.stamp_ms or self._context.wall_ms()
-        self.elapsed_ms = int(1000 * (self._context.now() - self._began))
-        if operation.HasField("get") or operation.HasField("scan"):
+        self._answered(answers.stamp_ms)
+        if operation.HasField("scan"):
             await self.make_way(result.ByteSize())
         elif self._is_large:
             with contextlib.suppress(DeadlineError):  # the write has taken effect

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, nullcontext
+from collections import defaultdict
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
-from weakref import WeakValueDictionary
 
 from holdfast._shared.documents import methods
 from holdfast._shared.protocol.arguments import checked_namespace
@@ -30,6 +29,7 @@ from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Method, QuickHandler, methods_of
+from holdfast_node.rpc.device_reads import DeviceReads
 from holdfast_node.rpc.rights import recorded
 
 REOPEN_S: Final = 0.2
@@ -40,18 +40,23 @@ BEHIND_LOCKS_MAX: Final = 512
 """Calls that wait for another one to the same device. Beyond it: BUSY."""
 
 
+class _DeviceLock(asyncio.Lock):
+    calls = 0
+    """That hold it or wait for it. `locked` is false while the lock passes to the next in line."""
+
+
 class DevicesService:
     """See the module docstring."""
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self._shared = Shared(context, gateway, {}, asyncio.Semaphore())
+        self._shared = Shared(context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock())
         self._signals = Signals(context, forwarder)
         # Two queues, so that a returning fleet does not hold up its operators.
         self._of_devices, self._of_others = Queue(context.now), Queue(context.now)
         self._behind_locks = 0
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._locks: WeakValueDictionary[tuple[str, str], asyncio.Semaphore] = WeakValueDictionary()
+        self._tasks: dict[Ticket, asyncio.Task[None]] = {}
+        self._locks: defaultdict[tuple[str, str], _DeviceLock] = defaultdict(_DeviceLock)
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
@@ -61,9 +66,9 @@ class DevicesService:
 
     async def close(self) -> None:
         """Ends the calls that are left."""
-        for task in self._tasks:
+        for task in self._tasks.values():
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def _check(self, caller: Caller, method: str, request: Any) -> bool:
         """Raises HoldfastError. Returns whether the caller is only let in as the device."""
@@ -103,56 +108,57 @@ class DevicesService:
     ) -> None:
         if refusal is not None:
             done(refusal)
-            return
-        task = asyncio.create_task(
-            self._serve(method, request, ticket.call, done, partial(queue.leave, ticket))
-        )
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        else:
+            self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))
 
-    async def _serve(
-        self, method: str, request: Any, call: Call, done: Done, leave: Callable[[], None]
-    ) -> None:
+    async def _serve(self, queue: Queue, method: str, request: Any, done: Done, ticket: Ticket) -> None:
         """Ends by the call's deadline, also if its client has gone."""
         try:
             # Again, because a right may have been revoked while the call waited.
-            is_device = self._context.gate.is_active and authorize(
-                call.caller, request.namespace, method, request
-            )
-            store = ClusterStore(self._shared, request.namespace, call)
-            async with self._alone(store, request, leave) if method in methods.WRITES else nullcontext():
-                await store.make_way(request.ByteSize())
-                response = await methods.UNARY[method](store, request)
+            call, namespace = ticket.call, request.namespace
+            is_device = self._context.gate.is_active and authorize(call.caller, namespace, method, request)
+            store = ClusterStore(self._shared, namespace, call)
+            if method in methods.WRITES:
+                response = await self._run_alone(queue, ticket, store, method, request)
+            else:
+                response = await _run(store, method, request)
             if is_device and method == "Get" and response.HasField("document"):
                 response.document.ClearField("labels")
             done(response.SerializeToString())
         except Exception as problem:  # noqa: BLE001 - `done` logs defects
             done(problem)
         finally:
-            leave()
+            del self._tasks[ticket]
+            queue.leave(ticket)
 
     def _group_of(self, request: Any) -> int:
         entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
         return entry.group if entry else 0
 
-    @asynccontextmanager
-    async def _alone(
-        self, store: ClusterStore, request: Any, leave: Callable[[], None]
-    ) -> AsyncIterator[None]:
+    async def _run_alone(
+        self, queue: Queue, ticket: Ticket, store: ClusterStore, method: str, request: Any
+    ) -> Any:
         """Saves conflicts between this node's calls for one device. Correctness does not need it."""
-        lock = self._locks.setdefault((request.namespace, request.device), asyncio.Semaphore())
-        if must_wait := lock.locked():
-            leave()  # one device must not hold up the next batch
+        lock = self._locks[name := (request.namespace, request.device)]
+        if must_wait := lock.calls > 0:
+            queue.leave(ticket)  # one device must not hold up the next batch
             if self._behind_locks >= BEHIND_LOCKS_MAX:
                 raise error(
                     Reason.BUSY, "too many calls write this device", retry_after_ms=random.randint(200, 1000)
                 )
+        lock.calls += 1
         self._behind_locks += must_wait
         try:
-            async with store.holding(lock):
-                yield
+            await (store.wait_for(lock) if must_wait else lock.acquire())
+            try:
+                return await _run(store, method, request)
+            finally:
+                lock.release()
         finally:
             self._behind_locks -= must_wait
+            lock.calls -= 1
+            if not lock.calls:
+                del self._locks[name]
 
     async def _watch(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         await self._context.formed()
@@ -214,6 +220,11 @@ class DevicesService:
                 step.end()
                 self._of_devices.leave(ticket)
             await asyncio.sleep(pause_s)
+
+
+async def _run(store: ClusterStore, method: str, request: Any) -> Any:
+    await store.make_way(request.ByteSize())
+    return await methods.UNARY[method](store, request)
 
 
 def _wake(turn: asyncio.Future[HoldfastError | None], _: Ticket, refusal: HoldfastError | None) -> None:

@@ -10,6 +10,7 @@ from holdfast._shared.documents import methods
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
+from holdfast.v1 import cache_pb2 as pb
 
 
 class FakeDevices:
@@ -40,6 +41,10 @@ class FakeDevices:
                 waiting.append(asyncio.get_running_loop().create_future())
                 await waiting[-1]
         raise error(Reason.STOPPED, "the client was closed")
+
+    async def read(self, key: bytes) -> tuple[bytes, int]:
+        found = await self.ask(pb.Operation(sequence=1, key=key, get=pb.Get()))
+        return found.value, found.revision
 
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
         if self._backend.is_evicting:

@@ -43,26 +43,35 @@ def _unpacked(value: bytes) -> bytes:
     return data
 
 
+def _revision_at(point: str, tag: str) -> int:
+    found = _POINT.fullmatch(point)
+    return int(found[1], 16) if found and found[2] == tag else -1
+
+
 class Document:
     """A document that was read at `now_ms`. To store changes, write the result of `encoded`.
 
     Attributes:
-        key_revision: the revision of its key; 0 if the document does not exist yet.
+        key_revision: the revision of its key; 0 if the document does not exist yet. Set it after a write.
     """
 
     def __init__(self, device: str, value: bytes, key_revision: int, now_ms: int) -> None:
         """Raises WRONG_TYPE if the key has another kind of value."""
         self.device, self.key_revision, self.now_ms = device, key_revision, now_ms
         try:
-            self.record = DeviceRecord.FromString(_unpacked(value))
+            self.record = record = DeviceRecord.FromString(_unpacked(value))
         except (DecodeError, zlib.error):
             raise self._foreign() from None
         if not key_revision:
-            self.record.created_ms = now_ms
-        elif not value.startswith((PLAIN, DEFLATED)) or not self.record.created_ms:
+            record.created_ms = now_ms
+        elif not value.startswith((PLAIN, DEFLATED)) or not record.created_ms:
             raise self._foreign()
-        self._age_ms = now_ms - self.record.created_ms
-        self.written_as(key_revision)
+        self._created_ms = record.created_ms
+        self._age_ms = now_ms - self._created_ms
+        self._stored = {"desired": record.desired, "reported": record.reported, "labels": record.labels}
+        self._revisions = dict(zip(SECTIONS, map(self._completed, self._stored.values()), strict=True))
+        if (receipts := record.receipts) and not receipts[-1].answer:
+            receipts[-1].answer = key_revision + 1
 
     def _foreign(self) -> HoldfastError:
         message = (
@@ -70,18 +79,17 @@ class Document:
         )
         return error(Reason.WRONG_TYPE, message, field="device")
 
-    def written_as(self, key_revision: int) -> None:
-        """Assigns the key's revision to the latest changes, which were stored without one."""
-        self.key_revision = key_revision
-        for stored in map(self._stored, SECTIONS):
-            if revisions := stored.revisions:
-                if max(revisions[-1], stored.trail[0] if stored.trail else max(revisions)) >= key_revision:
-                    revisions[:] = [0] * len(revisions)  # it was copied from a shard with higher revisions
-                    stored.ClearField("trail")
-                if not revisions[-1]:
-                    revisions[:] = [revision or key_revision for revision in revisions]
-        if (receipts := self.record.receipts) and not receipts[-1].answer:
-            receipts[-1].answer = key_revision + 1
+    def _completed(self, stored: DeviceRecord.Section) -> int:
+        """Gives the key's revision to the latest changes, which have none. Returns that of the section."""
+        if not (revisions := stored.revisions[:]):
+            return 0
+        trail = stored.trail
+        if max(revisions[-1], trail[0] if trail else max(revisions)) >= self.key_revision:
+            revisions = [0] * len(revisions)  # it was copied from a shard with higher revisions
+            stored.ClearField("trail")
+        if not revisions[-1]:
+            stored.revisions[:] = revisions = [revision or self.key_revision for revision in revisions]
+        return revisions[-1]
 
     def encoded(self) -> bytes:
         receipts = self.record.receipts
@@ -95,26 +103,22 @@ class Document:
 
     # ---- sections ----
 
-    def _stored(self, name: str) -> DeviceRecord.Section:
-        stored: DeviceRecord.Section = getattr(self.record, name)
-        return stored
-
     def section(self, name: str) -> Section:
         try:
-            return Section(name, self._stored(name), self.record.created_ms)
+            return Section(name, self._stored[name], self._created_ms)
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
             raise self._foreign() from None
 
     def values(self, name: str) -> patches.Json:
         """The values of a section. This is cheaper than `section`."""
         try:
-            return dict(json.loads(self._stored(name).json or "{}"))
+            return dict(json.loads(self._stored[name].json or "{}"))
         except (ValueError, TypeError, RecursionError):
             raise self._foreign() from None
 
     def revision(self, *names: str) -> int:
-        """The highest revision of these sections."""
-        return max(stored.revisions[-1] if stored.revisions else 0 for stored in map(self._stored, names))
+        """The highest revision of these sections, as they were read."""
+        return max(map(self._revisions.__getitem__, names))
 
     def delta(self) -> patches.Json:
         return patches.delta(self.values("desired"), self.values("reported"))
@@ -123,14 +127,14 @@ class Document:
         found = pb.DeviceDocument(
             device=self.device,
             delta=patches.dumps(self.delta()),
-            created_ms=self.record.created_ms,
+            created_ms=self._created_ms,
             heard_ms=self.heard_ms,
         )
         for name in SECTIONS:
             part = getattr(found, name)
-            part.json, part.revision = self._stored(name).json or "{}", self.revision(name)
-            part.point = self._point(name)
-            for path, stamp in self.section(name).stamps.items() if with_fields else ():
+            part.json, part.revision = self._stored[name].json or "{}", self.revision(name)
+            part.point = self._point(name, self._tag(name))
+            for path, stamp in self.section(name).stamps().items() if with_fields else ():
                 part.fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
         return found
 
@@ -138,42 +142,37 @@ class Document:
 
     def _tag(self, name: str) -> str:
         """Identifies the section, so that points of other sections, devices or deleted documents fail."""
-        origin = f"{self.key_revision and self.record.created_ms} {name} {self.device}"
+        origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
         return base64.urlsafe_b64encode(hashlib.blake2s(origin.encode()).digest())[:6].decode()
 
-    def _point(self, name: str) -> str:
-        return f"{self.revision(name):x}.{self._tag(name)}"
-
-    def _revision_at(self, name: str, point: str) -> int:
-        found = _POINT.fullmatch(point)
-        return int(found[1], 16) if found and found[2] == self._tag(name) else -1
+    def _point(self, name: str, tag: str) -> str:
+        return f"{self._revisions[name]:x}.{tag}"
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
         """`patch`, `point` and `full` of a response."""
-        point = self._point(name)
+        point = self._point(name, tag := self._tag(name))
         if since == point:
             return {"point": point}
-        patch = self.section(name).changes_since(self._revision_at(name, since))
+        patch = self.section(name).changes_since(_revision_at(since, tag))
         if patch is None:
-            return {"point": point, "patch": self._stored(name).json or "{}", "full": True}
+            return {"point": point, "patch": self._stored[name].json or "{}", "full": True}
         return {"point": point, "patch": patches.dumps(patch)}
 
     def confirm(self, since: str) -> None:
         """Drops the history before this point, which the device has applied."""
-        if len(self.record.desired.trail) > TRAIL_MIN:
-            self.section("desired").confirm(self._revision_at("desired", since))
+        if len(self._stored["desired"].trail) > TRAIL_MIN:
+            self.section("desired").confirm(_revision_at(since, self._tag("desired")))
 
     # ---- the device's contact ----
 
     @property
     def heard_ms(self) -> int:
-        return self.record.created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
+        return self._created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
 
     def hear(self) -> bool:
         """Records a contact of the device. Returns whether the contact alone requires a write."""
-        is_due = not self.heard_ms or self.now_ms - self.heard_ms >= HEARD_EVERY_MS
-        self.record.heard_ms = self._age_ms
-        return is_due
+        before_ms, self.record.heard_ms = self.heard_ms, self._age_ms
+        return not before_ms or self.now_ms - before_ms >= HEARD_EVERY_MS
 
     # ---- repeated requests ----
 

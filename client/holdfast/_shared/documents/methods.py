@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, Protocol
+from functools import lru_cache
+from typing import Any, Final, Protocol
 
 from holdfast._shared.documents import patches, schema
 from holdfast._shared.documents.document import HEARD_EVERY_MS, SECTIONS, Document
@@ -33,11 +34,16 @@ class Store(Protocol):
 
     now_ms: int
     """The cluster's time at the last answer."""
-    elapsed_ms: int
-    """The time from the start of the call to the last answer."""
+
+    @property
+    def elapsed_ms(self) -> int:
+        """The time from the start of the call to the last answer."""
+
+    async def read(self, key: bytes) -> tuple[bytes, int]:
+        """The value and revision of a key, linearizable. Revision 0: it does not exist."""
 
     async def ask(self, operation: cache.Operation) -> cache.Result:
-        """Executes an operation. Reads are linearizable."""
+        """Executes a write or a linearizable scan."""
 
     async def schema(self) -> str:
         """The text at SCHEMA_KEY."""
@@ -46,20 +52,28 @@ class Store(Protocol):
         """The `Scan.from` that begins with the key."""
 
 
+@lru_cache
+def _checked_fields(kind: Any) -> list[str]:
+    """The texts of a class of requests that `check_request` knows."""
+    texts = (field.name for field in kind.DESCRIPTOR.fields if field.type == field.TYPE_STRING)
+    return [name for name in texts if name in _BYTES_MAX]
+
+
 def check_request(request: Any) -> None:
     """Checks the fields that several methods have. Raises INVALID."""
-    if not getattr(request, "device", True):
-        raise invalid("device", "is required")
-    for field, value in request.ListFields():
-        if (limit := _BYTES_MAX.get(field.name)) and type(value) is str and len(value.encode()) > limit:
-            raise invalid(field.name, f"has {len(value.encode())} bytes, at most {limit} are allowed")
-    if getattr(request, "section", "") not in ("", *SECTIONS):
+    for name in _checked_fields(request.__class__):
+        size = len(getattr(request, name).encode())
+        if size > _BYTES_MAX[name]:
+            raise invalid(name, f"has {size} bytes, at most {_BYTES_MAX[name]} are allowed")
+        if not size and name == "device":
+            raise invalid("device", "is required")
+    if type(request) is pb.DevicesWatchRequest and request.section not in ("", *SECTIONS):
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 
 
 async def _read(store: Store, device: str) -> Document:
-    found = await store.ask(cache.Operation(sequence=1, key=device.encode(), get=cache.Get()))
-    return Document(device, found.value, found.revision, store.now_ms)
+    value, revision = await store.read(device.encode())
+    return Document(device, value, revision, store.now_ms)
 
 
 async def _unless_changed(store: Store, document: Document, **kind: Any) -> int:
@@ -96,15 +110,13 @@ def _apply(document: Document, given: dict[str, patches.Json], rules: str, *, re
     return has_changed
 
 
-class _Patched(NamedTuple):
-    document: Document
-    revision: int
-
-
 async def _patch(
     store: Store, request: Any, texts: dict[str, str], if_revision: int | None = None, since: str = ""
-) -> _Patched:
-    """Patches a document, for Update and Sync. texts: the patch of each section; may be empty for Sync."""
+) -> tuple[Document, int]:
+    """Patches a document, for Update and Sync. Returns it and the revision to answer with.
+
+    texts: the patch of each section; may be empty for Sync.
+    """
     given = {name: patches.patch_of(text, name) for name, text in texts.items() if text}
     rules = await store.schema() if "desired" in given else ""
     while True:
@@ -115,14 +127,14 @@ async def _patch(
                 receipt, request.waited_ms and request.waited_ms + store.elapsed_ms
             )
             if earlier is not None:
-                return _Patched(document, earlier)
+                return document, earlier
         _check_revision(document, [*texts], if_revision)
         before = document.revision(*texts)
         has_changed = _apply(document, given, rules, replace=request.replace)
         # A retry always stores its receipt, because the first attempt may still arrive.
         must_write = has_changed or not document.key_revision or bool(receipt and request.waited_ms)
         if not ("reported" in texts and document.hear()) and not must_write:
-            return _Patched(document, before)
+            return document, before
         if receipt is not None:
             receipt.answer = 0 if has_changed else before + 1
             document.record.receipts.append(receipt)
@@ -131,21 +143,20 @@ async def _patch(
         swap = cache.CompareAndSet(revision=document.key_revision, value=document.encoded())
         try:
             if written := await _unless_changed(store, document, compare_and_set=swap):
-                document.written_as(written)
-                return _Patched(document, document.revision(*texts))
+                document.key_revision = written
+                return document, written if has_changed else before
         except HoldfastError as problem:
             if must_write or problem.reason not in _FULL:
                 raise
-            return _Patched(document, before)  # a full cluster still sends devices their settings
+            return document, before  # a full cluster still sends devices their settings
 
 
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
     texts = {name: text for name in SECTIONS if (text := getattr(request, name))}
     if not texts:
         raise invalid("desired", "is required, unless reported or labels is given")
-    return pb.DevicesUpdateResponse(
-        revision=(await _patch(store, request, texts, _condition(request))).revision
-    )
+    _, revision = await _patch(store, request, texts, _condition(request))
+    return pb.DevicesUpdateResponse(revision=revision)
 
 
 async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
@@ -214,8 +225,8 @@ def _matches(document: Document, request: pb.DevicesListRequest, labels: dict[st
 
 
 async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaResponse:
-    found = await store.ask(cache.Operation(sequence=1, key=SCHEMA_KEY, get=cache.Get()))
-    return pb.DevicesGetSchemaResponse(schema=found.value.decode(errors="replace"))
+    value, _ = await store.read(SCHEMA_KEY)
+    return pb.DevicesGetSchemaResponse(schema=value.decode(errors="replace"))
 
 
 async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.DevicesSetSchemaResponse:

@@ -148,10 +148,10 @@ def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
     """The leaves of a document by path, in order. An empty object is a leaf."""
     found: dict[Path, Any] = {}
     for name, value in document.items():
-        if value and type(value) is dict:
+        if type(value) is dict and value:
             found |= fields(value, (*above, name))
         else:
-            found[*above, name] = value
+            found[(*above, name) if above else (name,)] = value
     return found
 
 

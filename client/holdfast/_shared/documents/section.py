@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import json
 import operator
-from itertools import accumulate, pairwise
+from itertools import accumulate, filterfalse, islice
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.documents.patches import Json, Path, is_identical
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 UNCONFIRMED_MAX: Final = 1000
@@ -36,29 +36,39 @@ class Stamp(NamedTuple):
 
 
 class Section:
-    """Decodes a stored section. `patch` and `confirm` write it back."""
+    """Decodes a stored section. `patch` and `confirm` write it back.
+
+    Inside, a stamp is a plain tuple as it is stored: the revision, and the time since `created_ms`.
+    """
 
     def __init__(self, name: str, stored: DeviceRecord.Section, created_ms: int) -> None:
         self._name, self._stored, self._created_ms = name, stored, created_ms
         self.values: Json = json.loads(stored.json or "{}")
-        self._fields = patches.fields(self.values)
-        known = [Stamp(r, created_ms + t) for r, t in zip(stored.revisions, stored.times_ms, strict=True)]
-        stamps = map(known.__getitem__, stored.stamps)
-        self.stamps = {path: next(stamps) for path in self._fields}
-        self._deleted = {tuple(path): next(stamps) for path in json.loads(stored.deleted or "[]")}
-        self._last = known[-1] if known else Stamp(0, 0)
-        self._trail = list(accumulate(stored.trail, operator.sub))  # newest first
+        self._fields = fields = patches.fields(self.values)
+        # Slices, because protobuf's lists are slow to iterate.
+        known = list(zip(stored.revisions[:], stored.times_ms[:], strict=True))
+        stamps = map(known.__getitem__, stored.stamps[:])
+        self._stamps = dict(zip(fields, islice(stamps, len(fields)), strict=True))
+        deleted = stored.deleted
+        self._deleted = {tuple(path): next(stamps) for path in json.loads(deleted)} if deleted else {}
+        self._last = known[-1] if known else (0, 0)
+        self._trail = list(accumulate(stored.trail[:], operator.sub))  # newest first
+
+    def stamps(self) -> dict[Path, Stamp]:
+        """Of each field, in order."""
+        return {path: Stamp(revision, self._created_ms + ms) for path, (revision, ms) in self._stamps.items()}
 
     def changes_since(self, revision: int) -> Json | None:
         """The patch from an earlier revision to this one. None: that revision is not known."""
         if revision not in self._trail:
             return None
         patch: Json = {}
-        for path, value in self._fields.items():
-            if self.stamps[path].revision > revision:
+        for path, (set_at, _) in self._stamps.items():
+            if set_at > revision:
+                value = self._fields[path]
                 patches.put(patch, path, {} if value == {} else value)
-        for path, stamp in self._deleted.items():
-            if stamp.revision > revision and (gone := self._missing_part(path)):
+        for path, (deleted_at, _) in self._deleted.items():
+            if deleted_at > revision and (gone := self._missing_part(path)):
                 patches.put(patch, gone, None)
         return patch
 
@@ -76,39 +86,49 @@ class Section:
     def patch(self, patch: Json, now_ms: int, *, replace: bool) -> bool:
         """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit."""
         values = patches.merged({} if replace else self.values, patch)
-        before, after, new = self._fields, patches.fields(values), Stamp(PENDING, now_ms)
+        before, after, new = self._fields, patches.fields(values), (PENDING, now_ms - self._created_ms)
+        stamps, old_value = self._stamps, before.get
+        # `merged` keeps the objects that it does not replace, so `is` decides for most fields.
         stamps = {
-            path: self.stamps[path] if patches.is_identical(before.get(path), value) else new
+            path: stamps[path] if (old := old_value(path)) is value or is_identical(old, value) else new
             for path, value in after.items()
         }
-        if stamps == self.stamps:
+        if stamps == self._stamps:
             return False
         patches.check_count(len(after), self._name, "would have")
         self._stored.json = patches.within_size(patches.dumps(values), self._name, "would have")
-        deleted = self._deleted | dict.fromkeys(before, new)
-        self._deleted = {path: stamp for path, stamp in deleted.items() if path not in after}
-        self._trail.insert(0, self._last.revision)
-        self.values, self._fields, self.stamps, self._last = values, after, stamps, new
+        self._deleted = {path: stamp for path, stamp in self._deleted.items() if path not in after}
+        self._deleted |= dict.fromkeys(filterfalse(after.__contains__, before), new)
+        self._trail.insert(0, self._last[0])
+        self.values, self._fields, self._stamps, self._last = values, after, stamps, new
         self._store(UNCONFIRMED_MAX if self._name == "desired" else TRAIL_MIN)
         return True
 
     def confirm(self, revision: int) -> None:
         """Drops the revisions before this one, which the device has applied."""
-        if revision == self._last.revision or revision in self._trail:
+        if revision == self._last[0] or revision in self._trail:
             self._store(max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
 
     def _store(self, trail_max: int) -> None:
-        floor, room = 0, DELETED_BYTES_MAX
-        for path, stamp in reversed(self._deleted.items()):  # newest first
-            if (room := room - len(patches.dumps(path).encode())) < 0:
-                floor = stamp.revision
-                break
-        trail = self._trail = [revision for revision in self._trail[:trail_max] if revision >= floor]
-        self._deleted = {path: at for path, at in self._deleted.items() if trail and at.revision > trail[-1]}
-        used, stored = [*self.stamps.values(), *self._deleted.values()], self._stored
-        known = {stamp: index for index, stamp in enumerate(sorted({*used, self._last}))}
+        stored, trail = self._stored, self._trail[:trail_max]
+        if self._deleted:
+            floor = self._forgotten_at()
+            trail = [revision for revision in trail if revision >= floor]
+            self._deleted = {path: at for path, at in self._deleted.items() if trail and at[0] > trail[-1]}
+        self._trail = trail
+        used = [*self._stamps.values(), *self._deleted.values()]
+        known = sorted({*used, self._last})
+        index_of = {stamp: index for index, stamp in enumerate(known)}
         stored.deleted = patches.dumps(list(self._deleted)) if self._deleted else ""
-        stored.stamps[:] = [known[stamp] for stamp in used]
-        stored.revisions[:] = [0 if stamp.revision == PENDING else stamp.revision for stamp in known]
-        stored.times_ms[:] = [stamp.time_ms - self._created_ms for stamp in known]
-        stored.trail[:] = [*trail[:1], *(newer - older for newer, older in pairwise(trail))]
+        stored.stamps[:] = map(index_of.__getitem__, used)
+        stored.revisions[:] = [0 if revision == PENDING else revision for revision, _ in known]
+        stored.times_ms[:] = [time_ms for _, time_ms in known]
+        stored.trail[:] = [*trail[:1], *map(operator.sub, trail, trail[1:])]
+
+    def _forgotten_at(self) -> int:
+        """The revision of the newest deletion that there is no room for; 0: all fit."""
+        room = DELETED_BYTES_MAX
+        for path, (revision, _) in reversed(self._deleted.items()):
+            if (room := room - len(patches.dumps(path).encode())) < 0:
+                return revision
+        return 0
