@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self
 
 import ngh2
+from holdfast.v1 import cache_pb2 as pb
 
 MAGIC = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
@@ -48,6 +49,10 @@ def reset(stream: int) -> bytes:
 def message(data: bytes, flag: int = 0) -> bytes:
     """With the prefix of gRPC. flag 1: it is compressed."""
     return bytes([flag]) + len(data).to_bytes(4) + data
+
+
+def get_of(key: bytes) -> bytes:
+    return message(pb.GetRequest(key={"key": key}).SerializeToString())
 
 
 def block(fields: Mapping[str, str | bytes | None]) -> bytes:

@@ -64,6 +64,7 @@ class ObservedNode:
         context = self.server._context
         counters = {
             "calls": self.port.calls.open,
+            "streaming": self.port.calls.streaming,
             "received": self.port.received.bytes,
             "evictable": len(self.port.received._since),
             "untaken": self.port.untaken.bytes,

@@ -42,6 +42,10 @@ STREAMS_MAX: Final = 10_000
 NODE_CALLS_MAX: Final = 100_000
 NODE_CALLS_RESERVE: Final = 10_000
 FEW_CALLS: Final = 100
+# Streaming calls on all connections; each takes about 12 KB. Beyond it: REFUSED_STREAM, except for the first
+# few of a connection, and on the device port.
+NODE_STREAMING_CALLS_MAX: Final = 30_000
+FEW_STREAMING_CALLS: Final = 4
 # The values of a call's headers. Beyond it: RESOURCE_EXHAUSTED. Beyond the second, GOAWAY.
 HEADER_BYTES_MAX: Final = 16 * KIB
 HEADER_BLOCK_BYTES_MAX: Final = 128 * KIB

@@ -34,16 +34,14 @@ from holdfast_node.requests.call import Code
 from holdfast_node.requests.gateway import Gateway
 
 from bench import raw_http2 as h2
-from bench.raw_http2 import call_block, frame, message
+from bench.raw_http2 import call_block, frame, get_of, message
 from tests.observed_node import WITHIN_S, observed_node, reached
 from tests.one_node import config_of
 
 GET, PUT, STREAM = (f"/holdfast.v1.Cache/{name}" for name in ("Get", "Put", "Stream"))
 WATCH_HEALTH = "/grpc.health.v1.Health/Watch"
 LARGE = os.urandom(MIB)
-GET_SMALL, GET_LARGE = (
-    message(pb.GetRequest(key={"key": k}).SerializeToString()) for k in (b"led", b"large")
-)
+GET_SMALL, GET_LARGE = get_of(b"led"), get_of(b"large")
 HELLO = pb.StreamRequest(hello={"session": bytes(16)}).SerializeToString()
 
 
@@ -349,6 +347,17 @@ async def test_a_full_node_refuses_calls_but_keeps_a_reserve_for_modest_connecti
     await reached(lambda: node.port.calls.open == 25)
 
 
+@beside_another_caller
+async def test_streaming_calls_have_a_lower_limit_that_spares_the_first_of_a_connection(node, monkeypatch):
+    """They take several times the memory of unary calls, which go on."""
+    monkeypatch.setattr(limits, "NODE_STREAMING_CALLS_MAX", 10)
+    for accepted in (10, limits.FEW_STREAMING_CALLS):
+        client = await node.connect()
+        numbers = [client.start(call_block(STREAM)) for _ in range(30)]
+        await assert_served(client)
+        assert [client.responses[n].reset for n in numbers].count(h2.REFUSED_STREAM) == 30 - accepted
+
+
 # ---- requests that stop or fill the memory ----
 
 
@@ -418,9 +427,9 @@ async def test_requests_share_a_budget_and_old_ones_give_way(node, monkeypatch, 
 @beside_another_caller
 async def test_a_request_is_counted_as_long_as_its_handler_has_it(node, monkeypatch):
     """A reset does not free it earlier, and a response that is not taken does not keep it longer."""
-    counted, flush = [], Gateway._flush
+    counted, flush = [], Gateway.flush
     monkeypatch.setattr(
-        Gateway, "_flush", lambda self: (counted.append(node.port.received.bytes), flush(self))
+        Gateway, "flush", lambda self: (counted.append(node.port.received.bytes), flush(self))
     )
     client, body = await node.connect(h2.preface(window=0)), put_of(8000)
     client.send(h2.headers(1, call_block(PUT)), h2.data(1, body), h2.reset(1))
@@ -444,6 +453,21 @@ async def test_a_frame_of_the_direct_path_is_counted_and_may_not_stop(node):
 
 
 # ---- clients that do not read ----
+
+
+@beside_another_caller
+async def test_a_turn_answers_the_reads_that_a_turn_can_bring(node):
+    """Otherwise a queue grows, in which other callers wait behind a flood."""
+    await node.stub.Put(pb.PutRequest(key={"key": b"medium"}, put={"value": bytes(7 * KIB)}))
+    client, body = await node.connect(h2.preface(window=0)), get_of(b"medium")
+    await client.settle()
+    named = {":path": GET, ":authority": "node", "content-type": "application/grpc"}
+    first = b"\x83\x86" + b"".join(b"\x40" + h2.block({name: named[name]})[1:] for name in named)
+    again = b"\x83\x86\xc0\xbf\xbe"  # from HPACK's tables, so that all calls fit into one read
+    client.send(*(h2.headers(n, again if n > 1 else first) + h2.data(n, body) for n in range(1, 1200, 2)))
+    while not node.port.untaken.bytes:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    assert node.port.untaken.bytes > 3 * limits.RESPONSE_BYTES
 
 
 @beside_another_caller

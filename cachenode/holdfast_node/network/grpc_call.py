@@ -54,6 +54,7 @@ class Owner(Protocol):
     port: Port
     blocked: set[GrpcCall]
     is_uploading: bool
+    streaming: int
 
     def flush_soon(self) -> None: ...
 
@@ -103,6 +104,8 @@ class GrpcCall(Call):
         self._is_finished = self._has_head = False
         self._timer: asyncio.TimerHandle | None = None
         if method.gives_stream:
+            owner.streaming += 1
+            owner.port.calls.streaming += 1
             self.stream = self
             self._readable: asyncio.Future[None] | None = None
             self._writable: asyncio.Future[None] | None = None
@@ -376,6 +379,8 @@ class GrpcCall(Call):
         if self._timer is not None:
             self._timer.cancel()
         if self.method.gives_stream:
+            self._owner.streaming -= 1
+            self._owner.port.calls.streaming -= 1
             self._owner.blocked.discard(self)
             self._drop_input()
             del self.stream  # a cycle

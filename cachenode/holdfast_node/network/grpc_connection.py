@@ -19,6 +19,7 @@ from holdfast_node.network.port import Port
 from holdfast_node.node.forwarder import FOR_KEY, FORWARDED_KEY, NODE_KEY
 from holdfast_node.requests.call import Code, StatusError
 from holdfast_node.requests.caller import Caller, Credentials
+from holdfast_node.requests.methods import Method
 
 log = logging.getLogger(__name__)
 
@@ -50,6 +51,7 @@ class GrpcConnection:
     Attributes:
         blocked: calls that wait until their response has left.
         held_bytes: of responses that wait for the client.
+        streaming: its open calls of streaming methods.
         is_uploading: a large request has grown since the last check, so others may be waiting behind it.
     """
 
@@ -65,13 +67,14 @@ class GrpcConnection:
         "held_bytes",
         "is_uploading",
         "port",
+        "streaming",
     )
 
     def __init__(self, socket: Socket, port: Port) -> None:
         self.port = port
         self.h2 = Http2(self._accept, port.window_bytes)
         self.blocked: set[GrpcCall] = set()
-        self.held_bytes = 0
+        self.held_bytes = self.streaming = 0
         self._socket = socket
         self._is_flush_due = self._is_pong_due = self._is_leaving = self.is_uploading = False
         # The latest caller. Only who it is is kept: its rights are looked up for each call.
@@ -110,7 +113,8 @@ class GrpcConnection:
 
     def _accept(self, number: int, headers: Headers, is_last: bool) -> None:
         fields, port = dict(headers), self.port
-        if port.calls.open >= limits.NODE_CALLS_MAX and not self._has_reserve():
+        method = port.methods.find(fields.get(b":path", b""))  # CONNECT has none
+        if (method.gives_stream or port.calls.open >= limits.NODE_CALLS_MAX) and not self._has_room(method):
             self.h2.reset(number, REFUSED_STREAM)  # so the client knows that it never started
             self.flush_soon()
             return
@@ -119,7 +123,6 @@ class GrpcConnection:
             caller = self._caller_of(fields)
         else:
             caller = self._caller
-        method = port.methods.find(fields.get(b":path", b""))  # CONNECT has none
         call = GrpcCall(self, number, method, caller, port.now(), timeout_of(timeout) if timeout else None)
         call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
         if b"grpc-encoding" in fields:
@@ -137,9 +140,17 @@ class GrpcConnection:
         if is_last:
             call.on_data(b"", True)
 
-    def _has_reserve(self) -> bool:
-        is_left = self.port.calls.open < limits.NODE_CALLS_MAX + limits.NODE_CALLS_RESERVE
-        return is_left and len(self.h2.streams) < limits.FEW_CALLS
+    def _has_room(self, method: Method) -> bool:
+        calls = self.port.calls
+        reserve = limits.NODE_CALLS_RESERVE if len(self.h2.streams) < limits.FEW_CALLS else 0
+        is_limited = (
+            method.gives_stream
+            and self.port.limits_streaming
+            and self.streaming >= limits.FEW_STREAMING_CALLS
+        )
+        if is_limited and calls.streaming >= limits.NODE_STREAMING_CALLS_MAX:
+            return False
+        return calls.open < limits.NODE_CALLS_MAX + reserve
 
     def _caller_of(self, fields: dict[bytes, bytes]) -> Caller:
         def text(name: bytes) -> str | None:

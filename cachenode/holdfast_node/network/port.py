@@ -23,10 +23,10 @@ class Flushable(Protocol):
 class Calls:
     """The gRPC calls of all ports. Each connection sends the output of one pass of the loop together."""
 
-    __slots__ = ("_loop", "_unflushed", "open")
+    __slots__ = ("_loop", "_unflushed", "open", "streaming")
 
     def __init__(self) -> None:
-        self.open = 0
+        self.open = self.streaming = 0
         self._loop = asyncio.get_running_loop()
         self._unflushed: list[Flushable] = []
 
@@ -52,6 +52,7 @@ class Port:
         window_bytes: how much of a stream a client may send ahead. What the node has not read, it cannot
             refuse, so an overloaded node would spend its time on requests that have already expired.
         ping_after_checks, close_after_checks: of a silent connection, in intervals of `limits.CHECK_S`.
+        limits_streaming: whether `limits.NODE_STREAMING_CALLS_MAX` applies.
         is_local: whoever connects is an administrator.
         trusts_nodes: a node may call for another user here.
     """
@@ -69,5 +70,6 @@ class Port:
     window_bytes: int = 256 * limits.KIB
     ping_after_checks: int = 2
     close_after_checks: int = 4
+    limits_streaming: bool = True
     is_local: bool = False
     trusts_nodes: bool = True

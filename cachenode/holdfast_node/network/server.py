@@ -117,6 +117,7 @@ class Server:
                 window_bytes=64 * limits.KIB,
                 ping_after_checks=round(240 / limits.CHECK_S),  # each ping wakes a radio
                 close_after_checks=round(300 / limits.CHECK_S),
+                limits_streaming=False,  # a fleet may watch over a few connections
                 trusts_nodes=False,
             )
             self._listen(

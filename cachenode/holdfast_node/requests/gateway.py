@@ -52,6 +52,8 @@ _SESSION_POLICY: Final = retry.Policy(waits_out_busy=False, silence_patience_ms=
 """Every replica catches up with a token. A bound may stay out of reach."""
 BATCH_OPERATIONS_MAX: Final = 256
 BATCH_BYTES: Final = limits.MIB
+TURN_RESPONSES: Final = 8
+"""Of up to 1 MiB each. A turn must answer more calls than it reads, or everybody waits behind a flood."""
 RESTAMPS_MAX: Final = 2
 TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
@@ -306,14 +308,15 @@ class Gateway:
 
     def _take_answers(self) -> None:
         self._has_answers = False
-        response, answered, size_bytes = self._answers.take()
-        if not answered:
-            return
+        for _ in range(TURN_RESPONSES):
+            response, answered, size_bytes = self._answers.take()
+            if not answered:
+                return
+            self._answers.hold(size_bytes)
+            for answers, (batch, _) in zip(response.answers, answered, strict=True):
+                self.on_answers(batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES)
+            self._answers.release()
         self._take_answers_soon()
-        self._answers.hold(size_bytes)
-        for answers, (batch, _) in zip(response.answers, answered, strict=True):
-            self.on_answers(batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES)
-        self._answers.release()
 
     def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
         """Ends or retries the requests with these results. is_large: the response that has them."""
