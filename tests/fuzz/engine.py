@@ -17,6 +17,8 @@ from tests.fuzz.protobufs import mutate_field
 
 INSTRUMENTED = ["holdfast", "holdfast_raft", "holdfast_node", "tornado"]
 NARROWED = {
+    "client_bytes": r"holdfast_node.network|holdfast._shared.network.direct",
+    "grpc_calls": r"holdfast_node.(network|rpc.handlers|requests.call)",
     "other_services": r"grpc_reflection|holdfast_node.(rpc.interceptors|monitoring.health)",
     "peer_stream": r"holdfast_raft.transport.(stream|tls)|holdfast._shared.network.failures",
     "placement_requests": r"holdfast_node.(placement|rpc.placement.(admin|convert)|config.addresses)",

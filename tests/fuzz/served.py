@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from logging.handlers import QueueHandler
 from pathlib import Path
 from queue import SimpleQueue
@@ -20,6 +20,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from tests.fuzz.catalog import Check
+from tests.observed_node import ObservedNode, observed_node
 from tests.one_node import config_of, led, one_node
 
 ANSWER_SECONDS = 8
@@ -57,6 +58,11 @@ def in_loop(setup: Callable[[Path], Any], check: Callable[[Any, bytes], Awaitabl
         finally:
             logging.root.removeHandler(handler)
             runner.run(stack.aclose())
+
+
+def observed(folder: Path) -> AbstractAsyncContextManager[ObservedNode]:
+    """A cluster of one node on the loopback interface, for raw clients."""
+    return observed_node(config_of(folder))
 
 
 @asynccontextmanager
