@@ -157,7 +157,7 @@ def left_behind(fleet: Fleet, options) -> list[str]:
     lines, missed = [], dumps(MISSED)
     for name in filled(fleet.client, count, patched(changed, desired=MISSED).encoded()):
         known.device = name
-        lines.append(f"{name} {known._point('desired')} {missed}\n")
+        lines.append(f"{name} {known._point('desired', known._tag('desired'))} {missed}\n")
     fleet.side.come_to_rest(calm_s=1)
     return lines
 
