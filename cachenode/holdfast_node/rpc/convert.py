@@ -20,6 +20,7 @@ from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.types import EventKind
 from holdfast.units import Units
+from holdfast.v1 import backup_pb2
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
@@ -28,6 +29,7 @@ from holdfast_node.cache.encoding.operations import decode_each, decode_operatio
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.op import Op
 from holdfast_node.requests.messages import error_message, invalid, refusal_of, say_places
+from holdfast_node.rpc.field_count import has_more_fields
 from holdfast_node.shard.watch_hub import Encode
 from holdfast_node.shard.watcher import WatchSlice
 from holdfast_node.v1 import frame_pb2 as private
@@ -35,10 +37,21 @@ from holdfast_node.v1 import frame_pb2 as private
 
 def parsed(kind: Any, data: bytes) -> Any:
     """A request of this message class. Raises INVALID."""
+    _check_fields(kind, data)
     try:
         return kind.FromString(data)
     except WireError as problem:
         raise invalid("", f"the bytes are not a request of this method: {problem}") from None
+
+
+def _check_fields(kind: Any, data: bytes) -> None:
+    """A restore brings a whole access table, so the methods of Backup have no such limit."""
+    if (
+        len(data) > limits.UNCOUNTED_FIELDS_BYTES
+        and kind.DESCRIPTOR.file is not backup_pb2.DESCRIPTOR
+        and has_more_fields(kind.DESCRIPTOR, data, limits.REQUEST_FIELDS_MAX)
+    ):
+        raise invalid("", f"a request may have {limits.REQUEST_FIELDS_MAX} fields: divide it into several")
 
 
 # ---- ranges ---------------------------------------------------------------
@@ -128,6 +141,7 @@ def session_of(hello: bytes) -> bytes:
 
 def watch_request_of(data: bytes) -> pb.WatchRequest:
     """Parses a request of a watch stream. Raises INVALID."""
+    _check_fields(pb.WatchRequest, data)
     try:
         return pb.WatchRequest.FromString(data)
     except WireError:

@@ -87,6 +87,20 @@ def test_any_bytes_are_a_frame_or_refused(data: bytes) -> None:
             take(data)
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_flood_of_empty_rows_is_refused_before_it_is_parsed(is_nested: bool) -> None:
+    """Parsed, 16 MiB of them take 600 MB. The largest valid request passes."""
+    one = pb.GetRequest(token={"entries": [{}]}).token if is_nested else pb.PutManyRequest(rows=[{}])
+    flood = one.SerializeToString() * limits.MIB
+    if is_nested:
+        flood = pb.GetRequest(token={}).SerializeToString()[:1] + wire.varint(len(flood)) + flood
+    valid = pb.PutManyRequest(rows=[{"key": b"k", "put": {"value": b"\x12\0" * 2000}}] * limits.MANY_ROWS_MAX)
+
+    with pytest.raises(HoldfastError, match="may have 100000 fields"):
+        convert.parsed(pb.GetRequest if is_nested else pb.PutManyRequest, flood)
+    assert convert.parsed(pb.PutManyRequest, valid.SerializeToString()) == valid
+
+
 def test_frame_limits_are_refused_by_name() -> None:
     """The error names the field and the limit."""
     many = private.RawStreamRequest(operations=[b""] * (limits.FRAME_OPERATIONS_MAX + 1))
