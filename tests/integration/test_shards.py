@@ -16,6 +16,7 @@ from holdfast.v1 import placement_pb2, types_pb2
 
 from tests.integration.direct import ASK_HERE, Node, error_of, text_key
 from tests.integration.process_cluster import ProcessCluster, running, verified, with_client
+from tests.integration.secured_cluster import command
 
 SPLITS = ("h", "q")
 GROUPS = (2, 3, 4)
@@ -33,6 +34,7 @@ def group_of(key: str) -> int:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with running(tmp_path_factory.mktemp("shards"), splits=SPLITS) as found:
+        command(found, "plan pause balance")  # or the planner moves leaders too
         yield found
 
 

@@ -72,12 +72,11 @@ def test_a_watch_continues_from_a_saved_resume_file(
     assert sorted(line["key"] for line in printed.lines()) == sorted(change[1] for change in changes)
 
 
+@pytest.mark.parametrize("record", RELEASES[1:], indirect=True)  # the first release had none of these
 def test_the_released_sdk_works_with_todays_nodes(
     cluster: ProcessCluster, record: Found, found: Found
 ) -> None:
     """It writes with tokens, columns, `Cached` and `devices`, and then reads what today's SDK reads."""
-    if "services" not in record:
-        pytest.skip("this release had none of these")
     released.require(record["release"])
     saved = record["saved"]["services"]
 

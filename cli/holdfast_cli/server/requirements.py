@@ -16,6 +16,7 @@ MODULES: Final = (
     "prometheus_client",
     "grpc_health",
     "grpc_reflection",
+    "ngh2",
     "tornado",
     "jsonschema_rs",
 )

@@ -301,13 +301,13 @@ def test_redirected_operations_are_sent_in_the_same_turn():
             await connected(client, 2)
             session = client._backend
             stream, waiting = session.streams.by_node[1], []
-            settle = stream._settle
+            settle = stream._on_response
 
-            def watched(response):
-                settle(response)
+            def watched(*response):
+                settle(*response)
                 waiting.append(repr(session._retry_queue))
 
-            stream._settle = watched
+            stream._on_response = watched
             cluster.split(b"m", aware=(2,))
             await asyncio.gather(client.put("a", "1"), client.put("z", "2"))
             return waiting

@@ -79,7 +79,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 def test_syncs_read_as_columns_and_each_gets_its_own_document(run: Run) -> None:
     """The columns end after the two large values. An unknown namespace has none."""
 
-    async def test(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         for name in "abcd":
             await node.client.devices.update(name, {name: 1})
         await node.client.put_many(dict.fromkeys(("large", "huge"), bytes(600_000)))
@@ -101,14 +101,14 @@ def test_syncs_read_as_columns_and_each_gets_its_own_document(run: Run) -> None:
         ]
         assert node.reads == {GET_MANY: 7, GET: 2}
 
-    run(test)
+    run(scenario)
 
 
 def test_calls_for_one_device_take_turns_and_leave_no_lock(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a conflict, each reads once."""
     monkeypatch.setattr(devices_service, "BEHIND_LOCKS_MAX", 4)
 
-    async def test(node: Node) -> None:
+    async def scenario(node: Node) -> None:
         found = await asyncio.gather(*(node.sync("d", {name: 1}) for name in "abcdefg"))
 
         assert [each is Reason.BUSY for each in found] == [False] * 5 + [True] * 2
@@ -116,4 +116,4 @@ def test_calls_for_one_device_take_turns_and_leave_no_lock(run: Run, monkeypatch
         assert [*(await node.client.devices.get("d")).reported] == [*"abcde"]
         assert (node.service._locks, node.service._tasks, node.service._behind_locks) == ({}, {}, 0)
 
-    run(test)
+    run(scenario)

@@ -20,6 +20,10 @@ def digests(found: pb.ListReplicasResponse) -> list[str]:
     return [replica.digest for replica in (*found.replicas, *found.placement)]
 
 
+def indexes(found: pb.ListReplicasResponse) -> list[int]:
+    return [replica.applied_index for replica in (*found.replicas, *found.placement)]
+
+
 def test_a_single_request_gets_no_digests(tmp_path: Path) -> None:
     """Neither one that says so, nor one as release 0.1 sends it."""
 
@@ -36,9 +40,12 @@ def test_cluster_check_of_release_0_1_gets_its_digests(tmp_path: Path) -> None:
 
     async def scenario(stub: Any) -> None:
         async with asyncio.timeout(20):
-            while not all(digests(polled := await stub.ListReplicas(pb.ListReplicasRequest()))):
-                pass
-        wanted = await stub.ListReplicas(pb.ListReplicasRequest(digests=INCLUDED))
+            while True:  # a new placement group is still writing, and a digest belongs to one index
+                while not all(digests(polled := await stub.ListReplicas(pb.ListReplicasRequest()))):
+                    pass
+                wanted = await stub.ListReplicas(pb.ListReplicasRequest(digests=INCLUDED))
+                if indexes(polled) == indexes(wanted):
+                    break
 
         assert digests(polled) == digests(wanted)
 
