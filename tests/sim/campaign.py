@@ -15,7 +15,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, field
-from multiprocessing import get_context
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -150,7 +149,8 @@ class Campaign:
     def run(self, jobs: int) -> Iterator[Result]:
         """Runs the missing chunks and yields the result of each."""
         # A fork would inherit the garbage of earlier tests, and wait for their threads when it collects it.
-        with ProcessPoolExecutor(jobs, mp_context=get_context("spawn")) as pool:
+        # With `max_tasks_per_child`, the pool spawns its workers instead.
+        with ProcessPoolExecutor(jobs, max_tasks_per_child=sys.maxsize) as pool:
             running = {pool.submit(run_chunk, chunk): chunk for chunk in self._chunks}
             for done in as_completed(running):
                 result = done.result()
