@@ -46,6 +46,8 @@ type fleet struct {
 	left   sync.WaitGroup
 	lock   sync.Mutex
 	counts map[string]int
+
+	connect func(failed *grpc.ClientConn) *grpc.ClientConn
 	outcome
 }
 
@@ -54,22 +56,25 @@ func returning() {
 	text, err := os.ReadFile(*devicesFile)
 	check("reading the devices", err)
 	rows, secured, nodes := pool(), security(), addresses()
-	connect := func() *grpc.ClientConn {
+	connect := func(failed *grpc.ClientConn) *grpc.ClientConn {
 		node := rand.Intn(len(nodes))
 		if len(rows) == 0 {
+			if failed != nil {
+				failed.Close()
+			}
 			return ownConnection(nodes[node], secured)
 		}
 		return rows[rand.Intn(len(rows))][node]
 	}
 	waitForStart()
-	f := &fleet{began: time.Now(), room: make(chan bool, *window), counts: map[string]int{}}
+	f := &fleet{began: time.Now(), room: make(chan bool, *window), counts: map[string]int{}, connect: connect}
 	reported := part(4, []byte(fmt.Sprintf(`{"boots":%d}`, f.began.UnixMilli()%9973))) // new in each run
 	for _, line := range strings.Split(strings.TrimSpace(string(text)), "\n") {
 		words := strings.SplitN(line, " ", 3)
 		request := join(part(1, []byte("fleet")), part(2, []byte(words[0])), part(3, []byte(words[1])), reported)
 		f.room <- true
 		f.left.Add(1)
-		time.AfterFunc(duration(*jitter*rand.Float64()), func() { f.sync(connect(), request, words[2], time.Second) })
+		time.AfterFunc(duration(*jitter*rand.Float64()), func() { f.sync(connect(nil), request, words[2], time.Second) })
 	}
 	f.left.Wait()
 	report([]outcome{f.outcome}, f.began, f.counts)
@@ -90,7 +95,7 @@ func (f *fleet) sync(conn *grpc.ClientConn, request []byte, patch string, pause 
 	if err != nil {
 		f.fail(err)
 		f.counts["failed: "+status.Code(err).String()]++
-		time.AfterFunc(time.Duration(rand.Int63n(int64(2*pause))), func() { f.sync(conn, request, patch, 2*pause) })
+		time.AfterFunc(time.Duration(rand.Int63n(int64(2*pause))), func() { f.sync(f.connect(conn), request, patch, 2*pause) })
 		return
 	}
 	if isFull := field(answer, 3) != nil; isFull || string(field(answer, 1)) != patch {

@@ -141,9 +141,10 @@ class Connection(asyncio.BufferedProtocol):
         port, self._first = self._port, first
         if len(first) < len(PREFACE_START):
             return
-        self._first, self._pacer = b"", port.pacer
+        self._first = b""
         if self._tls is not None and self._tls.certificate:
             self._take_certificate(self._tls.certificate)
+            self._tls.certificate = None  # it takes some KB
         if time.time() > self._valid_until:  # a session of TLS 1.2 can be resumed without a check
             self.abort()
         elif first.startswith(PREFACE_START):
@@ -178,6 +179,8 @@ class Connection(asyncio.BufferedProtocol):
                     self._tls.write(data[start : start + ENCRYPTED_BYTES])
 
     def _send(self, data: bytes) -> None:
+        # An answered handshake does not wait behind new ones again. Its client would give up meanwhile.
+        self._pacer = self._port.pacer
         if not self._transport.is_closing():
             self._transport.write(data)
 
@@ -267,8 +270,16 @@ class Connection(asyncio.BufferedProtocol):
         self._transport.abort()
 
     def connection_lost(self, _: Exception | None) -> None:
+        """Freeing thousands of TLS sessions in one pass would take long enough for an election."""
         if self._timer is not None:
             self._timer.cancel()
+        self._is_closed, self.is_full = True, False
+        if self._tls is None or self.direct is not None:
+            self._forget()
+        else:
+            self._pacer.defer(self._forget)
+
+    def _forget(self) -> None:
         self._release()
         self._lost(self)
 

@@ -17,7 +17,7 @@ from holdfast_raft.transport.tls import HANDSHAKE_BYTE
 log = logging.getLogger(__name__)
 
 SILENT_S = 10.0
-SILENT_MAX = 256
+SILENT_MAX = 1024
 RETRY_S = 0.1
 """The pause after a failure to accept, such as for lack of file descriptors."""
 _ACCEPTS_MAX = 128  # in one pass of the loop
