@@ -82,8 +82,14 @@ def test_memory_is_bounded(cluster):
     items = {f"c/{n}": bytes(1000) for n in range(500)}
     with connected(cluster, NearCache("c/", 100_000)) as client:
         client.put_many(items)
-        assert all(client.get_many(items, bound_ms=HOUR_MS))
-        assert 0 < len(client._client._backend.entries.by_key) < 100
+        entries = client._client._backend.entries
+
+        def is_filled():
+            assert all(client.get_many(items, bound_ms=HOUR_MS))
+            return bool(entries.by_key)
+
+        eventually(is_filled, "the near cache keeps values")
+        assert len(entries.by_key) < 100
 
 
 def test_a_hot_key_is_listed_and_then_served_from_memory(cluster):
