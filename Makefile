@@ -20,7 +20,7 @@ run: .venv/.server ## start a 3-node cluster on this machine (state in ./.holdfa
 	@exec .venv/bin/holdfast dev --data ./.holdfast $(ARGS)
 test: setup ## every test, on all cores: unit, property, simulation, integration with real processes
 	$(PYTEST) $(ARGS)
-test-unit: setup ## the unit tests, on all cores: a minute
+test-unit: setup ## the unit tests, on all cores
 	$(PYTEST) tests/unit $(ARGS)
 coverage: setup $(SAFETY) ## branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)

@@ -191,7 +191,7 @@ async def measure(node: NodeProcess, stub: CacheStub, names: list[str], seconds:
         stub.Put(pb.PutRequest(key={"key": key}, put={"value": bytes(size)}), timeout=10)
     print(f"{'flood':20} clients  peak MiB  other calls  slowest s  failed")
     for name in names or every:
-        Path(f"/proc/{node.pid}/clear_refs").write_text("5")  # forgets the peak  # noqa: ASYNC240
+        Path(f"/proc/{node.pid}/clear_refs").write_text("5")  # noqa: ASYNC240 - no disk; forgets the peak
         (caller := OrdinaryCaller(stub)).start()
         try:
             await flood(address, *every[name], seconds)

@@ -202,7 +202,9 @@ def test_random_calls_get_the_same_answers(cluster, seed):
 
 
 def keys(count):
-    return call("put_many", [(b"k/%04d" % number, b"") for number in range(count)])
+    """By transactions: `put_many` promises no order, so its revisions may differ."""
+    steps = [Step.put(b"k/%04d" % number, b"") for number in range(count)]
+    return [call("txn", [], steps[first : first + 100]) for first in range(0, count, 100)]
 
 
 PATTERNS = [call("patterns", name) for name in ("lock", "semaphore", "limit", "cached")]
@@ -241,9 +243,9 @@ LIMITS = {
         call("scan_page", start="b", end="c", from_=cursor) for cursor in (b"a", b"c", b"d", b"b" * 1025)
     ],
     "the keys of a range": [
-        keys(1000),
+        *keys(1000),
         call("delete_range", prefix="k/", atomic=True),
-        keys(1001),
+        *keys(1001),
         call("delete_range", prefix="k/", atomic=True),
         call("delete_range", prefix="k/"),
         call("put", "revision", ""),

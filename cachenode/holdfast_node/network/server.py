@@ -27,7 +27,7 @@ from holdfast_node import limits
 from holdfast_node.config import Config, split_address
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.connection import Connection
-from holdfast_node.network.listener import Listener, bind
+from holdfast_node.network.listener import SILENT_MAX, Listener, bind
 from holdfast_node.network.memory import Received, Untaken
 from holdfast_node.network.pacer import Pacer
 from holdfast_node.network.port import Calls, Port
@@ -39,8 +39,6 @@ log = logging.getLogger(__name__)
 ADMIN_SOCKET: Final = "admin.sock"
 RESERVED_FILES: Final = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
-SILENT_MAX: Final = 1024
-"""Connections of one port that have sent nothing yet. They take file descriptors too."""
 DEVICE_SHARE: Final = 0.9
 """Of the connections, so that a fleet leaves some for other callers."""
 REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
@@ -232,7 +230,7 @@ class Server:
 
     async def _until(self, is_done: Callable[[], bool], seconds: float) -> None:
         end = self._loop.time() + seconds
-        while self._loop.time() < end and not is_done():  # noqa: ASYNC110
+        while self._loop.time() < end and not is_done():  # noqa: ASYNC110 - only at a stop
             await asyncio.sleep(_POLL_S)
 
 
