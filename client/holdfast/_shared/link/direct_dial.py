@@ -72,18 +72,17 @@ class DirectDialer:
     async def dial(self, target: DirectTarget) -> DirectConnection | None:
         """A connection after its welcome; None if there is none."""
         context, name = self._channels.direct_tls(target.host)
-        loop, connection = asyncio.get_running_loop(), None
+        loop, connection = asyncio.get_running_loop(), DirectConnection()
         try:
             async with dial_slots.slots_of(f"{target.host}:{target.port}"), asyncio.timeout(DIAL_S):
-                _, connection = await loop.create_connection(
-                    DirectConnection, target.host, target.port, ssl=context, server_hostname=name
+                await loop.create_connection(
+                    lambda: connection, target.host, target.port, ssl=context, server_hostname=name
                 )
                 for message in target.greeting:
                     await connection.write(message)
                 target.check(await connection.read())
         except BaseException as problem:
-            if connection is not None:
-                connection.cancel()
+            connection.cancel()  # if it is cancelled after a TLS handshake, asyncio only begins to close
             if not isinstance(problem, Exception):
                 raise
             log.info("no direct path to %s:%d (%s); using gRPC", target.host, target.port, describe(problem))

@@ -71,6 +71,7 @@ class DirectConnection(asyncio.Protocol):
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport
+        self._is_made = False
         self._buffer = bytearray()
         self._readable: asyncio.Future[None] | None = None
         self._writable: asyncio.Future[None] | None = None
@@ -109,14 +110,14 @@ class DirectConnection(asyncio.Protocol):
     def cancel(self) -> bool:
         """Ends the connection."""
         self._buffer.clear()
-        if not self.is_lost:
+        if self._is_made and not self.is_lost:
             self._transport.abort()
         return True
 
     # ---- called by the loop ----
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
+        self._transport, self._is_made = cast("asyncio.Transport", transport), True
         self.remote = (transport.get_extra_info("peername") or self.remote)[:2]
         tune(transport.get_extra_info("socket"))
 

@@ -81,17 +81,21 @@ async def diagnose(address: str, credentials: Credentials | None) -> str:
     host = host.rpartition("/")[2].strip("[]")
     context = credentials.client_context if credentials is not None else _trusting_context()
     name = (credentials and credentials.server_name) or host
+    reader, loop = asyncio.StreamReader(), asyncio.get_running_loop()
+    # Not `open_connection`: if it is cancelled after the handshake, it only begins to close the socket.
+    writers: list[asyncio.StreamWriter] = []
+    protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: writers.append(writer))
     try:
         async with asyncio.timeout(PROBE_S):
-            reader, writer = await asyncio.open_connection(host, int(port), ssl=context, server_hostname=name)
-            try:
-                return await _after_handshake(reader, writer, credentials)
-            finally:
-                writer.transport.abort()
+            await loop.create_connection(lambda: protocol, host, int(port), ssl=context, server_hostname=name)
+            return await _after_handshake(reader, writers[0], credentials)
     except ssl.SSLError as problem:
         return explain(problem) if credentials is not None else ""
     except (OSError, ValueError):  # includes TimeoutError
         return ""
+    finally:
+        while writers:
+            writers.pop().transport.abort()
 
 
 async def _after_handshake(
