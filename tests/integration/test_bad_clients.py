@@ -162,6 +162,14 @@ async def test_a_request_that_is_not_grpc_is_refused_and_cannot_stay_open(node, 
     await assert_served(client)
 
 
+@pytest.mark.parametrize("fields", [{"authorization": "Bearer "}, {"tenant": " a"}, {"user-agent": "app "}])
+@beside_another_caller
+async def test_metadata_may_start_or_end_with_a_space(node, fields):
+    """HTTP/2 forbids it, but earlier releases served it."""
+    client = await node.connect()
+    assert (await client.response(client.start(call_block(GET, fields), GET_SMALL))).status == 0
+
+
 # ---- messages ----
 
 _BAD_MESSAGES = {
