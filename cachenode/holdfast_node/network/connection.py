@@ -17,6 +17,7 @@ import ssl
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter
 from typing import Any, Final, cast
 
@@ -107,12 +108,14 @@ class Connection(asyncio.BufferedProtocol):
         else:
             if not self._waiting:
                 self._transport.pause_reading()
-                pacer.defer(self._resume)
+                pacer.defer(partial(self._resume, time.monotonic()))
             self._waiting += _BUFFER[:size]
 
-    def _resume(self) -> None:
+    def _resume(self, since: float) -> None:
         data, self._waiting = self._waiting, b""
-        if not self._is_closed:
+        if self._pacer is not self._port.pacer and time.monotonic() - since > limits.HANDSHAKE_WAIT_S:
+            self.abort()
+        elif not self._is_closed:
             if not (self.is_full and self.grpc):
                 self._transport.resume_reading()
             try:
