@@ -19,6 +19,7 @@ import (
 var (
 	devicesFile = flag.String("devices", "", "file with a line for each device: NAME POINT PATCH")
 	window      = flag.Int("window", 1<<20, "devices that call at a time")
+	limit       = flag.Float64("limit", 600, "seconds after which a return is reported unfinished")
 	jitter      = flag.Float64("jitter", 0, "each device first waits for up to this many seconds")
 )
 
@@ -69,14 +70,23 @@ func returning() {
 	waitForStart()
 	f := &fleet{began: time.Now(), room: make(chan bool, *window), counts: map[string]int{}, connect: connect}
 	reported := part(4, []byte(fmt.Sprintf(`{"boots":%d}`, f.began.UnixMilli()%9973))) // new in each run
-	for _, line := range strings.Split(strings.TrimSpace(string(text)), "\n") {
+	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+	devices := len(lines)
+	for _, line := range lines {
 		words := strings.SplitN(line, " ", 3)
 		request := join(part(1, []byte("fleet")), part(2, []byte(words[0])), part(3, []byte(words[1])), reported)
 		f.room <- true
 		f.left.Add(1)
 		time.AfterFunc(duration(*jitter*rand.Float64()), func() { f.sync(connect(nil), request, words[2], time.Second) })
 	}
-	f.left.Wait()
+	done := make(chan bool)
+	go func() { f.left.Wait(); close(done) }()
+	select {
+	case <-done:
+	case <-time.After(duration(*limit)):
+	}
+	f.lock.Lock() // for good: the devices that are left stop here
+	f.counts["not synced"] = devices - len(f.took)
 	report([]outcome{f.outcome}, f.began, f.counts)
 }
 

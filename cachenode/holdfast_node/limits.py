@@ -32,8 +32,8 @@ GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
 CHECK_S: Final = 3.5
 # For the TLS handshake and the first message of the protocol.
 PREFACE_S: Final = 10.0
-# How long a TLS handshake may wait for its turn. gRPC clients give up after 20 s, so in a longer queue the node
-# would work only for clients that have left.
+# How long a TLS handshake may wait for its turn. gRPC clients give up after 20 s, so in a longer queue the
+# node would work only for clients that have left.
 HANDSHAKE_WAIT_S: Final = 10.0
 # Checks for which an incomplete request may get no byte, and a finished response may lose none.
 REQUEST_CHECKS_MAX: Final = 3

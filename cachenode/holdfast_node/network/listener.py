@@ -1,6 +1,7 @@
 """Accepts TCP connections and detects TLS by peeking at the first byte.
 
-A connection that stays silent is closed after SILENT_S, or earlier if many newer ones are silent too.
+A connection that stays silent is closed after SILENT_S, or earlier if many newer ones are silent too and
+the owner has no room for them. A busy client may open thousands before it writes to the first.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ log = logging.getLogger(__name__)
 
 SILENT_S = 10.0
 SILENT_MAX = 1024
-"""Connections of one port that have sent nothing yet. They take file descriptors too."""
+"""Connections of one port that have sent nothing yet, and always have room. They take file descriptors too."""
 RETRY_S = 0.1
 """The pause after a failure to accept, such as for lack of file descriptors."""
 _ACCEPTS_MAX = 128  # in one pass of the loop
@@ -66,8 +67,13 @@ class Listener:
         sockets: list[socket.socket],
         serve: Callable[[socket.socket, bool], None],
         silent_max: int = SILENT_MAX,
+        has_room: Callable[[], bool] = lambda: False,
     ) -> None:
-        """serve: takes over a connection, and is told whether it starts with TLS."""
+        """serve: takes over a connection, and is told whether it starts with TLS.
+
+        has_room: whether a silent connection beyond `silent_max` may stay.
+        """
+        self._has_room = has_room
         self._loop = asyncio.get_running_loop()
         self._sockets = sockets
         self._serve = serve
@@ -80,6 +86,11 @@ class Listener:
     @property
     def has_silent(self) -> bool:
         return bool(self._silent)
+
+    @property
+    def surplus(self) -> int:
+        """The silent connections beyond `silent_max`."""
+        return max(0, len(self._silent) - self._silent_max)
 
     def stop_listening(self) -> None:
         """Refuses further connections. Those that the kernel has already opened are still served."""
@@ -117,7 +128,7 @@ class Listener:
             self._loop.call_later(RETRY_S, self._listen, listening)
 
     def _accepted(self, connection: socket.socket, _address: object) -> None:
-        if len(self._silent) >= self._silent_max:
+        if len(self._silent) >= self._silent_max and not self._has_room():
             self._look(next(iter(self._silent)))
         connection.setblocking(False)
         if connection.family != socket.AF_UNIX:

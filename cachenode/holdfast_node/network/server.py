@@ -41,6 +41,8 @@ RESERVED_FILES: Final = 2048
 """File descriptors that clients cannot take: for the WAL, snapshots, other nodes and HTTP."""
 DEVICE_SHARE: Final = 0.9
 """Of the connections, so that a fleet leaves some for other callers."""
+SILENT_SHARE: Final = 0.5
+"""With this share of the connections in use, new silent ones replace old ones."""
 REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
 """The time of each pass of the event loop for these kinds of input."""
 DRAIN_S: Final = 1.0
@@ -129,12 +131,18 @@ class Server:
         for each in () if for_devices else sockets:  # connections inherit the option
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
         accept = partial(self._accept, port, for_devices)
-        self._listeners.append(Listener(sockets, accept, silent_max=self._silent_max))
+        self._listeners.append(Listener(sockets, accept, self._silent_max, self._has_room_for_silent))
+
+    def _count_with_silent(self) -> int:
+        return self._count + sum(listener.surplus for listener in self._listeners)
+
+    def _has_room_for_silent(self) -> bool:
+        return self._count_with_silent() < self._connections_max * SILENT_SHARE
 
     def _accept(self, port: Port, for_devices: bool, accepted: socket.socket, is_tls: bool) -> None:
         tls = self._tls
         takes_plaintext = tls is None or (tls.accepts_plaintext and not for_devices)
-        if self._count >= self._connections_max * (DEVICE_SHARE if for_devices else 1):
+        if self._count_with_silent() >= self._connections_max * (DEVICE_SHARE if for_devices else 1):
             if not self._has_warned:
                 log.warning("node.connections_max: %d are open, so further ones are closed", self._count)
             self._has_warned = True

@@ -60,6 +60,27 @@ def test_silent_and_surplus_connections_are_closed(tmp_path, monkeypatch) -> Non
     asyncio.run(main())
 
 
+@pytest.mark.parametrize(("connections_max", "served"), [(100, 30), (40, 20)])
+def test_a_client_may_open_many_connections_before_it_writes(tmp_path, monkeypatch, connections_max, served):
+    """A busy gateway does. When they were closed, it was too busy with its retries to ever get through."""
+    monkeypatch.setattr(server, "SILENT_MAX", 4)
+    monkeypatch.setattr(listener, "SILENT_S", 100)
+    config = config_of(tmp_path, connections_max=connections_max)
+
+    async def is_served(reader, writer) -> bool:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            writer.write(PREFACE)
+            return bool(await reader.read(1))
+        return False
+
+    async def main() -> list[bool]:
+        async with one_node(config):
+            opened = [await asyncio.open_connection(*config.address.split(":")) for _ in range(30)]
+            return [await is_served(*each) for each in reversed(opened)]
+
+    assert asyncio.run(main()) == [True] * served + [False] * (30 - served)
+
+
 def has_ipv6() -> bool:
     with contextlib.suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):
         return True

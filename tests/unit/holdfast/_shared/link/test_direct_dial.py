@@ -56,6 +56,7 @@ def test_an_attempt_that_is_cancelled_at_any_moment_closes_its_socket(attempt, t
                 while len(loop._selector.get_map()) > 2 or len(asyncio.all_tasks()) > 1:  # noqa: ASYNC110
                     await asyncio.sleep(0)
                 if not was_running:
-                    return left_open
+                    break
+        return left_open
 
     assert asyncio.run(scenario()) == []
