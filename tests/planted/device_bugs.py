@@ -13,10 +13,10 @@ from tests.planted.planting import Bug, Edit, plant
 SECTION, METHODS = "holdfast._shared.documents.section", "holdfast._shared.documents.methods"
 EDITS = {
     "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
-    "one-too-many": Edit(SECTION, "set_at > revision", "set_at >= revision"),
-    "last-change-only": Edit(SECTION, "set_at > revision", "set_at == self._last[0]"),
+    "one-too-many": Edit(SECTION, "(self._revisions, revision)", "(self._revisions, revision - 1)"),
+    "last-change-only": Edit(SECTION, "first, self._tree", "len(self._revisions) - 1, self._tree"),
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
-    "blind-write": Edit(METHODS, "compare_and_set=swap", "put={'value': swap.value}"),
+    "blind-write": Edit(METHODS, "compare_and_set=swap", "put={'value': swap['value']}"),
     "stale-read": Edit(
         "holdfast_node.rpc.device_reads", "Final = pb.Get()", "Final = pb.Get(level='LEVEL_ANY')"
     ),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import json
 import re
 import zlib
 from typing import Any, Final
@@ -68,8 +67,13 @@ class Document:
             raise self._foreign()
         self._created_ms = record.created_ms
         self._age_ms = now_ms - self._created_ms
-        self._stored = {"desired": record.desired, "reported": record.reported, "labels": record.labels}
-        self._revisions = dict(zip(SECTIONS, map(self._completed, self._stored.values()), strict=True))
+        desired, reported, labels = record.desired, record.reported, record.labels
+        self._stored = {"desired": desired, "reported": reported, "labels": labels}
+        self._revisions = {
+            "desired": self._completed(desired),
+            "reported": self._completed(reported),
+            "labels": self._completed(labels),
+        }
         if (receipts := record.receipts) and not receipts[-1].answer:
             receipts[-1].answer = key_revision + 1
 
@@ -81,15 +85,16 @@ class Document:
 
     def _completed(self, stored: DeviceRecord.Section) -> int:
         """Gives the key's revision to the latest changes, which have none. Returns that of the section."""
-        if not (revisions := stored.revisions[:]):
+        if not (revisions := stored.revisions):
             return 0
-        trail = stored.trail
-        if max(revisions[-1], trail[0] if trail else max(revisions)) >= self.key_revision:
-            revisions = [0] * len(revisions)  # it was copied from a shard with higher revisions
+        if 0 < (last := revisions[-1]) < self.key_revision:
+            return last
+        if last or max(stored.trail[:1] or revisions[:]) >= self.key_revision:
+            revisions[:] = [self.key_revision] * len(revisions)  # it is from a shard with higher revisions
             stored.ClearField("trail")
-        if not revisions[-1]:
-            stored.revisions[:] = revisions = [revision or self.key_revision for revision in revisions]
-        return revisions[-1]
+        else:
+            revisions[:] = [revision or self.key_revision for revision in revisions[:]]
+        return self.key_revision
 
     def encoded(self) -> bytes:
         receipts = self.record.receipts
@@ -112,7 +117,7 @@ class Document:
     def values(self, name: str) -> patches.Json:
         """The values of a section. This is cheaper than `section`."""
         try:
-            return dict(json.loads(self._stored[name].json or "{}"))
+            return dict(patches.loads(self._stored[name].json or "{}"))
         except (ValueError, TypeError, RecursionError):
             raise self._foreign() from None
 

@@ -140,7 +140,7 @@ async def _patch(
             document.record.receipts.append(receipt)
         if since:
             document.confirm(since)
-        swap = cache.CompareAndSet(revision=document.key_revision, value=document.encoded())
+        swap = {"revision": document.key_revision, "value": document.encoded()}
         try:
             if written := await _unless_changed(store, document, compare_and_set=swap):
                 document.key_revision = written

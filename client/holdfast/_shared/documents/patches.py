@@ -20,8 +20,25 @@ INTEGER_BITS_MAX: Final = 1024  # the range of a double
 Json = dict[str, Any]
 Path = tuple[str, ...]
 
-dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
+# JSONEncoder.encode builds this anew for each call, which takes as long as encoding ten fields.
+_encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
+    None, json.JSONEncoder().default, json.encoder.encode_basestring, None, ":", ",", False, False, True
+)
+_raw_decode: Final = json.JSONDecoder().raw_decode
+
+
+def dumps(value: object) -> str:
+    """Compact JSON, in which characters beyond ASCII are not escaped."""
+    return "".join(_encode(value, 0))
+
+
+def loads(text: str) -> Any:
+    """Reads what `dumps` wrote. Raises ValueError."""
+    value, end = _raw_decode(text)
+    if end < len(text):
+        raise ValueError("text follows the value")
+    return value
 
 
 def pointer(path: Iterable[object]) -> str:
@@ -60,7 +77,7 @@ _decode: Final = json.JSONDecoder(object_pairs_hook=_object).decode
 
 
 def parsed(text: str, section: str) -> Json:
-    """Parses a JSON object and checks it with `checked`."""
+    """Parses a JSON object and checks it as `checked` does."""
     try:
         value = _decode(text)
     except RecursionError:
@@ -69,7 +86,8 @@ def parsed(text: str, section: str) -> Json:
         raise invalid(section, f"is not JSON: {str(problem).partition(';')[0]}") from None
     if not isinstance(value, dict):
         raise invalid(section, f'must be a JSON object such as {{"mode": 1}}, not {printable(text[:40])}')
-    return checked(value, section)
+    document: Json = _copy(value, (section,), itertools.count())
+    return document
 
 
 def checked(given: object, section: str) -> Json:
@@ -91,9 +109,9 @@ def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
         raise invalid(where(path), "is given twice")
     if len(path) > LEVELS_MAX:
         raise invalid(where(path), f"is nested beyond {LEVELS_MAX} levels")
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return [_copy(item, (*path, at), seen) for at, item in enumerate(value)]
-    if not isinstance(value, Mapping):
+    if not isinstance(value, (dict, Mapping)):  # the test for a Mapping is slow
         raise wrong_type(where(path), "str, int, float, bool, None, list or dict", value)
     return {_name(name, path): _copy(item, (*path, name), seen) for name, item in value.items()}
 
@@ -131,10 +149,13 @@ def check_count(count: int, section: str, verb: str = "has") -> None:
 def patch_of(text: str, section: str) -> Json:
     """Parses the patch of a request and checks all limits."""
     patch = parsed(within_size(text, section), section)
+    may_be_long = 4 * len(text) > PATH_BYTES_MAX
+    if not may_be_long and section != "labels":
+        return patch  # it has no room for too many fields either
     found = fields(patch)
     check_count(len(found), section)
     for path, value in found.items():
-        if 4 * len(text) > PATH_BYTES_MAX and len(pointer(path).encode()) > PATH_BYTES_MAX:
+        if may_be_long and len(pointer(path).encode()) > PATH_BYTES_MAX:
             raise invalid(where((section, *path)), f"its path has more than {PATH_BYTES_MAX} bytes")
         if section == "labels" and (len(path) > 1 or not isinstance(value, str | None)):
             raise invalid(where((section, path[0])), "the value of a label must be a string")
@@ -157,7 +178,7 @@ def fields(document: Json, above: Path = ()) -> dict[Path, Any]:
 
 def merged(document: object, patch: Json) -> Json:
     """The document after the patch. Neither argument is changed."""
-    result = dict(document) if isinstance(document, Mapping) else {}
+    result = dict(document) if isinstance(document, (dict, Mapping)) else {}
     for name, value in patch.items():
         if value is None:
             result.pop(name, None)

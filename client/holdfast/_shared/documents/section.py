@@ -10,10 +10,11 @@ Invariants:
 
 from __future__ import annotations
 
-import json
 import operator
-from itertools import accumulate, filterfalse, islice
-from typing import Final, NamedTuple
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import accumulate
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json, Path, is_identical
@@ -35,40 +36,101 @@ class Stamp(NamedTuple):
     time_ms: int
 
 
+Tree = dict[str, Any]
+"""Has the shape of a section's values. In place of each field is the index of its stamp."""
+
+
+def _tree(values: Json, indexes: Iterator[int]) -> Tree:
+    tree = values.copy()
+    for name, value in values.items():
+        tree[name] = _tree(value, indexes) if type(value) is dict and value else next(indexes)
+    return tree
+
+
+def _indexes(tree: Tree) -> list[int]:
+    found = []
+    for each in tree.values():
+        if type(each) is dict:
+            found += _indexes(each)
+        else:
+            found.append(each)
+    return found
+
+
+def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
+    """The fields whose stamp has this index or a higher one."""
+    found: Json = {}
+    for name, each in tree.items():
+        if type(each) is dict:
+            if inner := _stamped_from(first, each, values[name]):
+                found[name] = inner
+        elif each >= first:
+            found[name] = {} if values[name] == {} else values[name]
+    return found
+
+
+def _restamped(tree: Tree, before: Json, after: Json, patch: Json, index: int, replace: bool) -> Tree:
+    """The tree after a patch, in which the changed fields have `index`. Visits only what the patch names."""
+    result = {} if replace else tree.copy()
+    for name, given in patch.items():
+        old, new, each = before.get(name), after.get(name), tree.get(name)
+        if new is None:
+            result.pop(name, None)
+        elif type(new) is not dict or not new:
+            result[name] = each if is_identical(old, new) else index
+        elif type(each) is dict:
+            result[name] = _restamped(each, before[name], new, given, index, replace)
+        else:
+            result[name] = _restamped({}, {}, new, given, index, replace)
+    return result
+
+
+def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
+    """The paths that are no longer fields, in order."""
+    found: list[Path] = []
+    for name, old in before.items():
+        if (new := after.get(name)) is old:
+            continue
+        if type(old) is dict:
+            found += _lost(old, new if type(new) is dict else {}, (*above, name))
+        elif type(new) is not int:
+            found.append((*above, name))
+    return found
+
+
 class Section:
     """Decodes a stored section. `patch` and `confirm` write it back.
 
-    Inside, a stamp is a plain tuple as it is stored: the revision, and the time since `created_ms`.
+    Inside, a stamp is an index of `_revisions` and `_times_ms`, as it is stored. Revisions ascend.
     """
 
     def __init__(self, name: str, stored: DeviceRecord.Section, created_ms: int) -> None:
         self._name, self._stored, self._created_ms = name, stored, created_ms
-        self.values: Json = json.loads(stored.json or "{}")
-        self._fields = fields = patches.fields(self.values)
+        self.values: Json = patches.loads(stored.json or "{}")
         # Slices, because protobuf's lists are slow to iterate.
-        known = list(zip(stored.revisions[:], stored.times_ms[:], strict=True))
-        stamps = map(known.__getitem__, stored.stamps[:])
-        self._stamps = dict(zip(fields, islice(stamps, len(fields)), strict=True))
+        self._revisions, self._times_ms, used = stored.revisions[:], stored.times_ms[:], stored.stamps[:]
+        if len(self._revisions) != len(self._times_ms) or (used and max(used) >= len(self._revisions)):
+            raise ValueError("a stamp is missing")
+        self._tree = _tree(self.values, indexes := iter(used))
         deleted = stored.deleted
-        self._deleted = {tuple(path): next(stamps) for path in json.loads(deleted)} if deleted else {}
-        self._last = known[-1] if known else (0, 0)
+        self._deleted = {tuple(path): next(indexes) for path in patches.loads(deleted)} if deleted else {}
         self._trail = list(accumulate(stored.trail[:], operator.sub))  # newest first
 
     def stamps(self) -> dict[Path, Stamp]:
         """Of each field, in order."""
-        return {path: Stamp(revision, self._created_ms + ms) for path, (revision, ms) in self._stamps.items()}
+        return {
+            path: Stamp(self._revisions[index], self._created_ms + self._times_ms[index])
+            for path, index in patches.fields(self._tree).items()
+        }
 
     def changes_since(self, revision: int) -> Json | None:
         """The patch from an earlier revision to this one. None: that revision is not known."""
         if revision not in self._trail:
             return None
-        patch: Json = {}
-        for path, (set_at, _) in self._stamps.items():
-            if set_at > revision:
-                value = self._fields[path]
-                patches.put(patch, path, {} if value == {} else value)
-        for path, (deleted_at, _) in self._deleted.items():
-            if deleted_at > revision and (gone := self._missing_part(path)):
+        first = bisect_right(self._revisions, revision)
+        patch = _stamped_from(first, self._tree, self.values)
+        for path, index in self._deleted.items():
+            if index >= first and (gone := self._missing_part(path)):
                 patches.put(patch, gone, None)
         return patch
 
@@ -86,49 +148,56 @@ class Section:
     def patch(self, patch: Json, now_ms: int, *, replace: bool) -> bool:
         """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit."""
         values = patches.merged({} if replace else self.values, patch)
-        before, after, new = self._fields, patches.fields(values), (PENDING, now_ms - self._created_ms)
-        stamps, old_value = self._stamps, before.get
-        # `merged` keeps the objects that it does not replace, so `is` decides for most fields.
-        stamps = {
-            path: stamps[path] if (old := old_value(path)) is value or is_identical(old, value) else new
-            for path, value in after.items()
-        }
-        if stamps == self._stamps:
+        index = len(self._revisions)
+        tree = _restamped(self._tree, self.values, values, patch, index, replace)
+        if tree == self._tree:
             return False
-        patches.check_count(len(after), self._name, "would have")
+        used = _indexes(tree)
+        patches.check_count(len(used), self._name, "would have")
         self._stored.json = patches.within_size(patches.dumps(values), self._name, "would have")
-        self._deleted = {path: stamp for path, stamp in self._deleted.items() if path not in after}
-        self._deleted |= dict.fromkeys(filterfalse(after.__contains__, before), new)
-        self._trail.insert(0, self._last[0])
-        self.values, self._fields, self._stamps, self._last = values, after, stamps, new
-        self._store(UNCONFIRMED_MAX if self._name == "desired" else TRAIL_MIN)
+        if self._deleted:
+            present = patches.fields(tree)
+            self._deleted = {path: at for path, at in self._deleted.items() if path not in present}
+        for path in _lost(self._tree, tree):
+            self._deleted[path] = index
+        self._trail.insert(0, self._revisions[-1] if index else 0)
+        self._revisions.append(PENDING)
+        self._times_ms.append(now_ms - self._created_ms)
+        self.values, self._tree = values, tree
+        self._store(used, UNCONFIRMED_MAX if self._name == "desired" else TRAIL_MIN)
         return True
 
     def confirm(self, revision: int) -> None:
         """Drops the revisions before this one, which the device has applied."""
-        if revision == self._last[0] or revision in self._trail:
-            self._store(max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
+        if revision in self._revisions[-1:] or revision in self._trail:
+            self._store(_indexes(self._tree), max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
 
-    def _store(self, trail_max: int) -> None:
-        stored, trail = self._stored, self._trail[:trail_max]
+    def _store(self, used: list[int], trail_max: int) -> None:
+        """Writes all but the values, and leaves out unused stamps. used: the stamp of each field."""
+        stored, revisions, trail = self._stored, self._revisions, self._trail[:trail_max]
         if self._deleted:
             floor = self._forgotten_at()
             trail = [revision for revision in trail if revision >= floor]
-            self._deleted = {path: at for path, at in self._deleted.items() if trail and at[0] > trail[-1]}
+            self._deleted = {
+                path: index for path, index in self._deleted.items() if trail and revisions[index] > trail[-1]
+            }
+            used = [*used, *self._deleted.values()]
         self._trail = trail
-        used = [*self._stamps.values(), *self._deleted.values()]
-        known = sorted({*used, self._last})
-        index_of = {stamp: index for index, stamp in enumerate(known)}
+        kept_revisions, kept_times_ms, place_of = [], [], {}
+        for place, index in enumerate(sorted({*used, len(revisions) - 1})):
+            kept_revisions.append(0 if revisions[index] == PENDING else revisions[index])
+            kept_times_ms.append(self._times_ms[index])
+            place_of[index] = place
         stored.deleted = patches.dumps(list(self._deleted)) if self._deleted else ""
-        stored.stamps[:] = map(index_of.__getitem__, used)
-        stored.revisions[:] = [0 if revision == PENDING else revision for revision, _ in known]
-        stored.times_ms[:] = [time_ms for _, time_ms in known]
+        stored.stamps[:] = [place_of[index] for index in used]
+        stored.revisions[:] = kept_revisions
+        stored.times_ms[:] = kept_times_ms
         stored.trail[:] = [*trail[:1], *map(operator.sub, trail, trail[1:])]
 
     def _forgotten_at(self) -> int:
         """The revision of the newest deletion that there is no room for; 0: all fit."""
         room = DELETED_BYTES_MAX
-        for path, (revision, _) in reversed(self._deleted.items()):
+        for path, index in reversed(self._deleted.items()):
             if (room := room - len(patches.dumps(path).encode())) < 0:
-                return revision
+                return self._revisions[index]
         return 0
