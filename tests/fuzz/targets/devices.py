@@ -20,7 +20,7 @@ def check(data: bytes) -> bool:
         patch = patches.patch_of(data.decode(errors="replace"), "desired")
         for revision, each in enumerate((BEFORE, patch), 1):
             point = document.changes("desired", "")["point"]
-            document.section("desired").patch(each, 1, replace=False)
+            document.patch("desired", each, replace=False)
             document = Document("d", document.encoded(), revision, 1)
     except InvalidError:
         return False

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import flat, patches
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -114,6 +114,13 @@ class Document:
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
             raise self._foreign() from None
 
+    def patch(self, name: str, patch: patches.Json, *, replace: bool) -> bool:
+        """Patches a section. Returns whether it changed. Raises INVALID if the result exceeds a limit."""
+        has_changed = None if replace else flat.patch(name, self._stored[name], patch, self._age_ms)
+        if has_changed is None:
+            return self.section(name).patch(patch, self.now_ms, replace=replace)
+        return has_changed
+
     def values(self, name: str) -> patches.Json:
         """The values of a section. This is cheaper than `section`."""
         try:
@@ -158,7 +165,10 @@ class Document:
         point = self._point(name, tag := self._tag(name))
         if since == point:
             return {"point": point}
-        patch = self.section(name).changes_since(_revision_at(since, tag))
+        revision = _revision_at(since, tag)
+        if text := flat.changes_since(self._stored[name], revision):
+            return {"point": point, "patch": text}
+        patch = self.section(name).changes_since(revision)
         if patch is None:
             return {"point": point, "patch": self._stored[name].json or "{}", "full": True}
         return {"point": point, "patch": patches.dumps(patch)}

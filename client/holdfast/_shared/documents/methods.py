@@ -103,10 +103,9 @@ def _apply(document: Document, given: dict[str, patches.Json], rules: str, *, re
     """Applies the patches and checks the schema in `rules`. Returns whether anything has changed."""
     has_changed = False
     for name, patch in given.items():
-        section = document.section(name)
-        has_changed |= section.patch(patch, document.now_ms, replace=replace)
+        has_changed |= document.patch(name, patch, replace=replace)
         if rules and name == "desired":
-            schema.check(rules, section.values)
+            schema.check(rules, document.values(name))
     return has_changed
 
 

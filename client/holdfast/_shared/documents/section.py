@@ -24,6 +24,7 @@ UNCONFIRMED_MAX: Final = 1000
 """Updates of `desired` that a device may miss and still get a patch. Each takes 1 to 4 bytes."""
 TRAIL_MIN: Final = 8
 """Revisions that are kept for watchers, in all sections."""
+TRAIL_MAX: Final = {"desired": UNCONFIRMED_MAX, "reported": TRAIL_MIN, "labels": TRAIL_MIN}
 DELETED_BYTES_MAX: Final = 16 << 10
 PENDING: Final = 1 << 64
 """The revision of a change that is not written yet."""
@@ -98,6 +99,20 @@ def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
     return found
 
 
+def store_stamps(
+    stored: DeviceRecord.Section, used: list[int], revisions: list[int], times_ms: list[int]
+) -> None:
+    """Writes the stamps that are used, and the last one. used: an index of the two lists for each field."""
+    kept = {*used, len(revisions) - 1}
+    if len(kept) < len(revisions):
+        order, places = sorted(kept), [0] * len(revisions)
+        for place, index in enumerate(order):
+            places[index] = place
+        used = [places[index] for index in used]
+        revisions, times_ms = [revisions[index] for index in order], [times_ms[index] for index in order]
+    stored.stamps[:], stored.revisions[:], stored.times_ms[:] = used, revisions, times_ms
+
+
 class Section:
     """Decodes a stored section. `patch` and `confirm` write it back.
 
@@ -164,7 +179,7 @@ class Section:
         self._revisions.append(PENDING)
         self._times_ms.append(now_ms - self._created_ms)
         self.values, self._tree = values, tree
-        self._store(used, UNCONFIRMED_MAX if self._name == "desired" else TRAIL_MIN)
+        self._store(used, TRAIL_MAX[self._name])
         return True
 
     def confirm(self, revision: int) -> None:
@@ -173,7 +188,7 @@ class Section:
             self._store(_indexes(self._tree), max(TRAIL_MIN, sum(each >= revision for each in self._trail)))
 
     def _store(self, used: list[int], trail_max: int) -> None:
-        """Writes all but the values, and leaves out unused stamps. used: the stamp of each field."""
+        """Writes all but the values. used: the stamp of each field."""
         stored, revisions, trail = self._stored, self._revisions, self._trail[:trail_max]
         if self._deleted:
             floor = self._forgotten_at()
@@ -183,15 +198,8 @@ class Section:
             }
             used = [*used, *self._deleted.values()]
         self._trail = trail
-        kept_revisions, kept_times_ms, place_of = [], [], {}
-        for place, index in enumerate(sorted({*used, len(revisions) - 1})):
-            kept_revisions.append(0 if revisions[index] == PENDING else revisions[index])
-            kept_times_ms.append(self._times_ms[index])
-            place_of[index] = place
         stored.deleted = patches.dumps(list(self._deleted)) if self._deleted else ""
-        stored.stamps[:] = [place_of[index] for index in used]
-        stored.revisions[:] = kept_revisions
-        stored.times_ms[:] = kept_times_ms
+        store_stamps(stored, used, [0 if each == PENDING else each for each in revisions], self._times_ms)
         stored.trail[:] = [*trail[:1], *map(operator.sub, trail, trail[1:])]
 
     def _forgotten_at(self) -> int:
