@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 SILENT_S = 10.0
 SILENT_MAX = 1024
-"""Connections of one port that have sent nothing yet, and always have room. They take file descriptors too."""
+"""Silent connections of one port that always have room. They take file descriptors too."""
 RETRY_S = 0.1
 """The pause after a failure to accept, such as for lack of file descriptors."""
 _ACCEPTS_MAX = 128  # in one pass of the loop

@@ -60,7 +60,7 @@ def test_silent_and_surplus_connections_are_closed(tmp_path, monkeypatch) -> Non
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("connections_max", "served"), [(100, 30), (40, 20)])
+@pytest.mark.parametrize(("connections_max", "served"), [(100, 30), (40, 24)])
 def test_a_client_may_open_many_connections_before_it_writes(tmp_path, monkeypatch, connections_max, served):
     """A busy gateway does. When they were closed, it was too busy with its retries to ever get through."""
     monkeypatch.setattr(server, "SILENT_MAX", 4)
