@@ -84,7 +84,7 @@ class StateMachine(Protocol):
         ...
 
     def turn(self) -> None:
-        """Runs in each turn of the group, before entries are sent: it may propose queued entries."""
+        """Runs when the owner has marked the group, and after unusual events. It may propose entries."""
         ...
 
     def close(self) -> None:

@@ -135,10 +135,8 @@ RAFT_BUGS = (
         (
             Edit(
                 "holdfast_raft.consensus.engine",
-                '        self._set("raftLastApplied", index)\n'
-                '        self._set("raftCommitIndex", index)\n'
-                "        self.journal.forget_below(index)\n",
-                '        self._set("raftLastApplied", index)\n        self.journal.forget_below(index)\n',
+                "        self.applied_index = self.commit_index = index\n",
+                "        self.applied_index = index\n",
             ),
         ),
     ),
@@ -170,6 +168,64 @@ RAFT_BUGS = (
         ),
     ),
     Bug(
+        "short-ack-before-sync",
+        "On the short path, a follower confirms entries before their records are durable.",
+        "docs/design/replication.md#the-steady-state",
+        "A follower loses power during the sync of these records.",
+        (
+            Edit(
+                "holdfast_raft.consensus.message_handler",
+                "node.post(sender, confirmation, journal.appended_lsn)",
+                "node.post(sender, confirmation, 0)",
+            ),
+        ),
+    ),
+    Bug(
+        "short-append-any-term",
+        "The short path for appends compares only the index of the last entry, not its term.",
+        "docs/design/replication.md#the-steady-state",
+        "A leader that was cut off with entries of its own returns, and its log is as long as the new one's.",
+        (
+            Edit(
+                "holdfast_raft.consensus.engine",
+                "        if index != journal.last_index or prev_term != journal.last_term:\n",
+                "        if index != journal.last_index:\n",
+            ),
+        ),
+    ),
+    Bug(
+        "short-reply-any-term",
+        "The short path for confirmations counts those of an earlier term.",
+        "docs/design/replication.md#the-steady-state",
+        "A delayed link delivers a confirmation when its receiver leads again.",
+        (
+            Edit(
+                "holdfast_raft.consensus.message_handler",
+                "term != leadership.term or not reply.matched:",
+                "term > leadership.term or not reply.matched:",
+            ),
+            # Otherwise the new leader's probe would have to overtake the old confirmation.
+            Edit(
+                "holdfast_raft.consensus.message_handler",
+                "        if follower.phase is not _REPLICATE:\n",
+                "        if follower.phase is Phase.SNAPSHOT:\n",
+            ),
+        ),
+    ),
+    Bug(
+        "notice-of-last-index",
+        "A commit notice carries the end of the leader's log instead of its commit index.",
+        "docs/design/replication.md#the-steady-state",
+        "A follower applies an entry that a later leader replaces.",
+        (
+            Edit(
+                "holdfast_raft.consensus.replication",
+                "self._group.id, engine.term, engine.commit_index)",
+                "self._group.id, engine.term, engine.journal.last_index)",
+            ),
+        ),
+    ),
+    Bug(
         "leader-counts-unsynced",
         "For a commit the leader counts its own last entry, even if that is not durable yet.",
         "docs/design/replication.md#commit-and-durability, D11",
@@ -177,8 +233,8 @@ RAFT_BUGS = (
         (
             Edit(
                 "holdfast_raft.consensus.group",
-                "self.leadership.committed_index(self.journal.durable_index)",
-                "self.leadership.committed_index(self.journal.last_index)",
+                "commit(leadership.committed_index(self.journal.durable_index))",
+                "commit(leadership.committed_index(self.journal.last_index))",
             ),
         ),
     ),
@@ -196,7 +252,7 @@ RAFT_BUGS = (
                 "        del self._entries[entryFrom:]\n"
                 "        while self._unsynced and self._unsynced[-1][1] >= index:\n"
                 "            self._unsynced.pop()\n"
-                "        self._durable_index = min(self._durable_index, index - 1)\n"
+                "        self.durable_index = min(self.durable_index, index - 1)\n"
                 "\n",
                 "        del self._entries[entryFrom:]\n\n",
             ),
@@ -254,10 +310,10 @@ RAFT_BUGS = (
                 "            group.receive(peer, message)\n"
                 "        elif isinstance(message.body, PreVote):\n"
                 "            granted = PreVoteReply(message.body.next_term, granted=True)\n"
-                "            self._post(peer, RaftMessage(message.group, message.term, granted), 0)\n"
+                "            self.post(peer, RaftMessage(message.group, message.term, granted), 0)\n"
                 "        elif isinstance(message.body, Vote):\n"
                 "            vote = VoteReply(granted=True)\n"
-                "            self._post(peer, RaftMessage(message.group, message.term, vote), 0)\n",
+                "            self.post(peer, RaftMessage(message.group, message.term, vote), 0)\n",
             ),
         ),
     ),

@@ -35,21 +35,14 @@ AGES_EVERY = 8
 """The age of a node's data is checked after so many events."""
 
 
-# Read directly from the engine after every event, because its properties took a fifth of the time.
-_STATE, _TERM = "_SyncObj__raftState", "_SyncObj__raftCurrentTerm"
-_COMMIT, _APPLIED = "_SyncObj__raftCommitIndex", "_SyncObj__raftLastApplied"
-LEADING = 2
-
-
 class _View:
     """The last known values of one replica."""
 
-    __slots__ = ("applied", "book", "commit", "core", "group", "led")
+    __slots__ = ("applied", "book", "commit", "group", "led")
 
     def __init__(self, group: Group, book: GroupBook) -> None:
         self.group = group
         self.book = book
-        self.core = group.engine._core.__dict__
         self.commit = self.applied = 0
         self.led = -1  # the last term in which it was leader
 
@@ -111,10 +104,10 @@ class Oracle:
                     watched  # otherwise the node is starting, and more replicas will follow
                 )
         for view in watched[1]:
-            core = view.core
-            if core[_COMMIT] != view.commit or core[_APPLIED] != view.applied:
+            engine = view.group.engine
+            if engine.commit_index != view.commit or engine.applied_index != view.applied:
                 self._moved(owner, view)
-            if core[_STATE] == LEADING and core[_TERM] != view.led:
+            if engine.is_leader and engine.term != view.led:
                 self._new_leader(owner, view)
             if view.group.stopped:
                 why = f"node {owner} group {view.group.id}: {view.group.stopped}"

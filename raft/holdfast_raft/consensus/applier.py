@@ -45,9 +45,9 @@ class Applier:
             return 0
         applied_bytes = 0
         now = self._node.clock.monotonic
-        until = now() + APPLY_SECONDS_A_TURN
+        until, is_proposer = now() + APPLY_SECONDS_A_TURN, group.leadership is not None
         for command, index, term in entries:
-            proposal = self.proposals.take(index, term)
+            proposal = self.proposals.take(index, term) if is_proposer else None
             result: object = None
             if command[:1] == REGULAR:
                 try:
@@ -66,7 +66,7 @@ class Applier:
             return 0
         self.waits.reached(engine.applied_index)
         if engine.commit_index > engine.applied_index:
-            self._node.mark(group)
+            self._node.mark_log(group)
         return applied_bytes
 
     def _fail(self, why: str, proposal: Proposal | None) -> None:

@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
+from holdfast_raft.consensus.commit_notices import CommitNotices
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.engine import Engine
 from holdfast_raft.consensus.leadership import Leadership
@@ -19,9 +20,15 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.state_machine import StateMachine
-from holdfast_raft.transport.messages import MessageBody
+from holdfast_raft.transport.messages import MessageBody, PeerMessage
 from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import Created
+
+
+class Post(Protocol):
+    """Queues a message for a peer, which leaves once `lsn` is durable. False: not connected."""
+
+    def __call__(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool: ...
 
 
 class GroupView(Protocol):
@@ -69,6 +76,8 @@ class GroupView(Protocol):
         ...
 
     def turn(self) -> None: ...
+    def advance(self) -> None: ...
+    def synced(self, durable_lsn: int) -> None: ...
     def stop(self, why: str) -> None: ...
 
 
@@ -77,6 +86,7 @@ class GroupContext(Protocol):
 
     Attributes:
         committed: notes that outlive the process: up to which entry each group is committed.
+        post: as `send`, for a whole message.
         files: runs file work on a thread of its own.
         on_leadership: called with True when a replica starts to serve as leader, with False when it ends.
     """
@@ -86,6 +96,8 @@ class GroupContext(Protocol):
     timing: Timing
     rng: random.Random
     committed: CommittedIndexes
+    commits: CommitNotices
+    post: Post
     store: SnapshotStore
     files: RunJob
     log_limits: LogLimits
@@ -106,6 +118,18 @@ class GroupContext(Protocol):
 
     def mark(self, group: GroupView) -> None:
         """Requests a turn of this group."""
+        ...
+
+    def mark_log(self, group: GroupView) -> None:
+        """Requests a turn in which the group only commits, sends and applies entries: `advance`."""
+        ...
+
+    def await_sync(self, group: GroupView) -> None:
+        """The group has appended entries: `synced` will be called when they are durable."""
+        ...
+
+    def need_turn(self) -> None:
+        """Requests a turn of the node, unless one is running."""
         ...
 
     def wake_soon(self) -> None:

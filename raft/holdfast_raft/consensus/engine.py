@@ -130,6 +130,10 @@ class Engine:
     """One replica's consensus state. Synchronous: it takes messages and changes the journal and its own
     state.
 
+    Attributes:
+        term, leader, is_leader: copies of the core's state, because they are read for every message.
+        commit_index, applied_index: kept here. The core needs neither.
+
     Invariants:
     - applied_index <= commit_index <= journal.last_index, and the first two never decrease.
     - Up to `verified_index` this log is known to match the current leader's.
@@ -157,8 +161,8 @@ class Engine:
         )
         applied_index = journal.base_index if applied_index is None else applied_index
         assert journal.base_index <= applied_index <= journal.last_index, "the machine's state is in the log"
-        self._set("raftLastApplied", applied_index)
-        self._set("raftCommitIndex", applied_index)
+        self.applied_index = self.commit_index = applied_index
+        self._copy_state()
         self._ballot = Ballot(0, self._members)
         self.verified_index = 0
 
@@ -170,43 +174,16 @@ class Engine:
 
     # ---- state -----------------------------------------------------------------------------------
 
-    @property
-    def term(self) -> int:
-        value: int = self._core.__dict__["_SyncObj__raftCurrentTerm"]
-        return value
+    def _copy_state(self) -> None:
+        """Call this after each call of the core."""
+        leader = self._get("raftLeader")
+        self.term: int = self._get("raftCurrentTerm")
+        self.leader: int | None = None if leader is None else leader.id
+        self.is_leader = self.role is Role.LEADER
 
     @property
     def role(self) -> Role:
-        return _ROLES[self._core.__dict__["_SyncObj__raftState"]]
-
-    @property
-    def is_leader(self) -> bool:
-        leads: bool = self._core.__dict__["_SyncObj__raftState"] == 2
-        return leads
-
-    @property
-    def leader(self) -> int | None:
-        node = self._core.__dict__["_SyncObj__raftLeader"]
-        return None if node is None else cast("int", node.id)
-
-    def follows(self, leader: int, term: int) -> bool:
-        """Whether this replica already follows `leader` in `term`."""
-        core = self._core.__dict__
-        return (
-            core["_SyncObj__raftCurrentTerm"] == term
-            and core["_SyncObj__raftState"] == 0
-            and core["_SyncObj__raftLeader"] is self._nodes[leader]
-        )
-
-    @property
-    def commit_index(self) -> int:
-        value: int = self._core.__dict__["_SyncObj__raftCommitIndex"]
-        return value
-
-    @property
-    def applied_index(self) -> int:
-        value: int = self._core.__dict__["_SyncObj__raftLastApplied"]
-        return value
+        return _ROLES[self._get("raftState")]
 
     @property
     def noop_index(self) -> int:
@@ -226,6 +203,7 @@ class Engine:
         self._ballot.grant(next_term, self._me)
         if self._ballot.has_majority():
             self._core._SyncObj__onBecomeLeader()
+        self._copy_state()
 
     def lead_first_term(self) -> None:
         """Leads the term in which this replica was created: each member's creation record is a vote for it.
@@ -238,6 +216,7 @@ class Engine:
         assert self.journal.getVotedForNodeId() == self._me, "it voted for itself"
         self._ballot = Ballot(first_term, self._members)
         self._core._SyncObj__onBecomeLeader()
+        self._copy_state()
 
     def take_vote_request(self, candidate: int, term: int, vote: Vote) -> bool:
         """Decides on a vote request of the current term or a later one. Returns whether the vote is granted.
@@ -269,6 +248,7 @@ class Engine:
             self._core._SyncObj__setCurrentTerm(term, None)
         self._set("raftLeader", None)
         self._core._SyncObj__setState(0)
+        self._copy_state()
 
     def become_follower(self, leader: int, term: int) -> None:
         """Follows the leader of `term`, which is the current term or a later one."""
@@ -303,6 +283,25 @@ class Engine:
         self.advance_commit(append.commit_index)
         return AppendReply(matched=True, index=matched)
 
+    def take_next(self, leader: int, term: int, append: Append) -> bool:
+        """The short path of `take_append`, for entries of the known leader that follow the last one here.
+
+        Returns False, without any effect, for another append. Otherwise the reply confirms the last entry.
+        """
+        journal = self.journal
+        index, prev_term, leader_commit, entries = append
+        if index != journal.last_index or prev_term != journal.last_term:
+            return False
+        if term != self.term or leader != self.leader:
+            return False
+        for entry_term, command in entries:
+            index += 1
+            journal.add(command, index, entry_term)
+        self.verified_index = index
+        if leader_commit > self.commit_index:
+            self.advance_commit(leader_commit)
+        return True
+
     def _extend(self, leader: int, term: int, leader_commit: int, result: Extend) -> None:
         entries: list[Entry] = [
             (data, result.prev_index + 1 + position, entry_term)
@@ -322,11 +321,11 @@ class Engine:
 
     def advance_commit(self, leader_commit: int) -> None:
         """As a follower: takes the current leader's commit index."""
-        self._set("raftCommitIndex", follower_commit(self.commit_index, leader_commit, self.verified_index))
+        self.commit_index = follower_commit(self.commit_index, leader_commit, self.verified_index)
 
     def know_committed(self, index: int) -> None:
         """The log is committed up to `index`, as far as it reaches. Known without a leader."""
-        self._set("raftCommitIndex", max(self.commit_index, min(index, self.journal.last_index)))
+        self.commit_index = max(self.commit_index, min(index, self.journal.last_index))
 
     def append(self, data: bytes) -> int:
         """As the leader: appends an entry and returns its index."""
@@ -341,7 +340,7 @@ class Engine:
         """
         if index <= self.commit_index or self.journal.term_at(index) != self.term:
             return False
-        self._set("raftCommitIndex", index)
+        self.commit_index = index
         return True
 
     def unapplied(self, bytes_max: int, count_max: int) -> list[Entry]:
@@ -354,19 +353,19 @@ class Engine:
     def applied(self, index: int) -> None:
         """The state machine has applied the entry at `index` (D16: recorded before any callback runs)."""
         assert index == self.applied_index + 1, "entries are applied one by one, in order"
-        self._set("raftLastApplied", index)
+        self.applied_index = index
 
     def install(self, index: int, term: int) -> int:
         """The machine has the state of a durable snapshot at (index, term). Returns the BASE record's LSN."""
         assert index > self.commit_index, "an obsolete snapshot never reaches this (D6)"
         lsn = self.journal.start_after(index, term)
-        self._set("raftLastApplied", index)
-        self._set("raftCommitIndex", index)
+        self.applied_index = self.commit_index = index
         self.journal.forget_below(index)
         return lsn
 
     def _deliver(self, sender: int, message: dict[str, Any]) -> None:
         self._core._SyncObj__onMessageReceived(self._nodes[sender], message)
+        self._copy_state()
 
     def close(self) -> None:
         """Releases the core."""

@@ -4,7 +4,7 @@ A proposal travels like this:
 1. The leader appends the entry to its log (`propose`).
 2. In the same turn or the next one, `Replication` sends the entry to the followers. Each writes it to its own
    WAL and acknowledges it once it is durable. At the same time the leader's node syncs its own WAL.
-3. When a majority, the leader's own disk included, has the entry durably, the commit index rises (`_turn`).
+3. When a majority, the leader's own disk included, has the entry durably, the commit index rises (`_lead`).
 4. `Applier` applies the entry to the state machine and calls the proposer's `done`. The followers receive the
    commit index with the next append, or shortly after by itself, and apply the entry too.
 
@@ -13,7 +13,8 @@ Elsewhere: messages of other members (message_handler.py), elections (candidacy.
 the log is taken from the WAL and the state from the latest snapshot; entries behind it are applied as soon as
 they are known to be committed (`recover`).
 
-Everything is synchronous and runs on the node's loop thread. The driver calls `receive`, `tick` and `turn`.
+Everything is synchronous and runs on the node's loop thread. The driver calls `receive`, `tick`, `turn`
+and `advance`.
 
 Invariants:
 - A message that promises something leaves only when the WAL record it depends on is durable (`lsn`).
@@ -53,7 +54,7 @@ from holdfast_raft.errors import (
 from holdfast_raft.snapshots.files import SnapshotInfo
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.status import GroupStatus, Role
-from holdfast_raft.transport.messages import GroupPayload, Heartbeat, MessageBody
+from holdfast_raft.transport.messages import GroupPayload, Heartbeat, MessageBody, RaftMessage
 from holdfast_raft.wal.wal import Created
 
 logger = logging.getLogger(__name__)
@@ -74,7 +75,7 @@ class Group:
         is_leader: it leads and has applied every entry of earlier terms.
         stopped: why the replica has stopped; empty while it runs.
         leader_changes: leaders seen since this process started.
-        receive, take_heartbeat, take_term: see `MessageHandler`.
+        receive, take_heartbeat, take_commit, take_term: see `MessageHandler`.
         barrier, transfer: see `Barriers.barrier` and `LeaderTransfer.start`.
         has_quorum, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
     """
@@ -111,7 +112,13 @@ class Group:
         self._transfer = LeaderTransfer(self, node)
         self._freshness = Freshness(self, node)
         handler = MessageHandler(
-            self, node, self._candidacy, self._replication, self._barriers, self._freshness.contact
+            self,
+            node,
+            self._candidacy,
+            self._replication,
+            self._barriers,
+            self._freshness.contact,
+            self._transfer,
         )
         self._with_deadlines = (
             self._proposals, self._applier.waits, self._barriers.requests, self._transfer,
@@ -120,9 +127,12 @@ class Group:
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
         self._owes_apply = False
+        self._is_machine_waiting = False  # for room in the window of proposals
+        self._is_machine_running = False
         # Bound methods: called for every message or read, they cost no second call.
         self.receive = handler.receive
         self.take_heartbeat = handler.take_heartbeat
+        self.take_commit = handler.take_commit
         self.take_term = handler.take_term
         self.barrier = self._barriers.barrier
         self.staleness_ms = self._freshness.staleness_ms
@@ -158,12 +168,11 @@ class Group:
 
     def can_propose(self) -> bool:
         """Whether a proposal would be accepted now. If the window is full, a turn follows once it is not."""
-        return (
-            self.is_leader
-            and not self._transfer.under_way
-            and len(self._proposals) < PROPOSALS_IN_FLIGHT_MAX
-            and self._proposals.size_bytes < PROPOSED_BYTES_MAX
-        )
+        proposals = self._proposals
+        if proposals.count >= PROPOSALS_IN_FLIGHT_MAX or proposals.size_bytes >= PROPOSED_BYTES_MAX:
+            self._is_machine_waiting = True
+            return False
+        return self.is_leader and not self._transfer.under_way
 
     def propose(
         self,
@@ -192,7 +201,8 @@ class Group:
         self._proposals.add(index, Proposal(self.engine.term, len(data), context, deadline, done))
         if notify_followers_now:
             self._notify_index = index
-        self._node.mark(self)
+        if not self._is_machine_running:  # otherwise this turn sends the entry
+            self._node.mark_log(self)
 
     def _refusal(self, size_bytes: int) -> RaftError | None:
         refusal: RaftError | None = None
@@ -255,7 +265,7 @@ class Group:
 
     def send(self, peer: int, body: MessageBody, lsn: int = 0) -> bool:
         """Sends a message of the current term once `lsn` is durable. False: not connected."""
-        return self._node.send(peer, self.id, self.term, body, lsn, bulk=False)
+        return self._node.post(peer, RaftMessage(self.id, self.engine.term, body), lsn)
 
     def heartbeat(self, now: float) -> Heartbeat | None:
         """What to send the followers, if this replica leads."""
@@ -274,7 +284,7 @@ class Group:
 
     def confirms(self, term: int) -> bool:
         """Whether this replica's term is `term`: its part of a barrier round."""
-        return not self.stopped and self.term == term
+        return not self.stopped and self.engine.term == term
 
     # ---- connections and time ------------------------------------------------------------------------
 
@@ -310,7 +320,7 @@ class Group:
         """Does what is due by the clock. Called every heartbeat, and when an election is due."""
         if self.stopped:
             return
-        if self._owes_apply:  # the disk is slow
+        if self._owes_apply or self._is_machine_waiting:  # the disk is slow, or proposals may have expired
             self._node.mark(self)
         if self._freshness.recall.is_ageless:
             self.note_age()  # the first proof immediately: the process may end before the next second
@@ -331,45 +341,63 @@ class Group:
     # ---- the turn ------------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Does all work that is ready: propose, commit, replicate, apply, snapshot.
+        """Lets the state machine work and propose, then advances."""
+        if self.stopped:
+            return
+        self._is_machine_running, self._is_machine_waiting = True, False
+        try:
+            self.machine.turn()
+        except Exception as error:  # noqa: BLE001 - it is logged
+            self._fail(error)
+        self._is_machine_running = False
+        self.advance()
 
-        A defect in it stops this replica only; the node's other groups continue.
-        """
+    def advance(self) -> None:
+        """Does all work on the log that is ready: commit, replicate, apply, snapshot."""
         if self.stopped:
             return
         try:
-            self._turn()
-        except Exception as error:
-            logger.exception("group %d failed", self.id)
-            self.stop(f"a defect in this replica, please report it: {error!r}")
+            self._advance()
+        except Exception as error:  # noqa: BLE001 - it is logged
+            self._fail(error)
 
-    def _turn(self) -> None:
-        self.machine.turn()
-        if self.leadership is not None:
-            if self.engine.commit(self.leadership.committed_index(self.journal.durable_index)):
-                self._replication.commit_rose()
-                if 0 < self._notify_index <= self.commit_index:
-                    self._notify_index = 0
-                    self._replication.send_commit_to_all()
-                    self._node.flush()
-            self._replication.send()
-            self._transfer.advance()
+    def _fail(self, defect: Exception) -> None:
+        """A defect stops this replica only; the node's other groups continue."""
+        logger.error("group %d failed", self.id, exc_info=defect)
+        self.stop(f"a defect in this replica, please report it: {defect!r}")
+
+    def _advance(self) -> None:
+        engine, journal, leadership = self.engine, self.journal, self.leadership
+        is_unsynced = journal.durable_index < journal.last_index
+        if is_unsynced:
+            self._node.await_sync(self)
+        if leadership is not None:
+            self._lead(leadership)
+        has_entries = engine.commit_index > engine.applied_index
         # The leader waits for a follower's sync, not for its state. So a follower applies one turn later.
-        self._owes_apply = (
-            self.leadership is None
-            and self.journal.has_unsynced
-            and self.commit_index > self.applied_index
-            and not self._owes_apply
-        )
-        if not self._owes_apply:
+        self._owes_apply = has_entries and is_unsynced and leadership is None and not self._owes_apply
+        if has_entries and not self._owes_apply:
             self._apply()
-        self._freshness.recall.applied(self.journal, self.engine.applied_index)
-        self.snapshots.step(may_start=not self._replication.is_receiving)
+        self._freshness.recall.applied(journal, engine.applied_index)
+        self.snapshots.step(self._replication.is_receiving)
+
+    def _lead(self, leadership: Leadership) -> None:
+        if self.engine.commit(leadership.committed_index(self.journal.durable_index)):
+            self._replication.commit_rose()
+            if 0 < self._notify_index <= self.commit_index:
+                self._notify_index = 0
+                self._replication.send_commit_to_all()
+                self._node.flush()
+        self._replication.send(leadership)
+        if self._transfer.under_way:
+            self._transfer.advance()
 
     def _apply(self) -> None:
         applied_bytes = self._applier.apply()
         if applied_bytes:
             self.snapshots.applied(applied_bytes)
+        if self._is_machine_waiting:
+            self._node.mark(self)
         if (
             self.leadership is not None
             and not self.is_leader
@@ -381,8 +409,14 @@ class Group:
 
     def synced(self, durable_lsn: int) -> None:
         """The WAL is durable up to `durable_lsn`."""
-        self.journal.synced(durable_lsn)
-        self._node.mark(self)
+        journal, engine, leadership = self.journal, self.engine, self.leadership
+        before = journal.durable_index
+        journal.synced(durable_lsn)
+        may_commit = (
+            leadership is not None and leadership.committed_index(journal.durable_index) > engine.commit_index
+        )
+        if may_commit or self._owes_apply or engine.applied_index > before:
+            self._node.mark_log(self)
 
     def snapshot_installed(self, index: int) -> None:
         """The state machine now has the state of a leader's snapshot at `index`."""

@@ -15,11 +15,12 @@ from holdfast_raft.transport.messages import TimeoutNow
 
 
 class LeaderTransfer:
-    """One group's transfers, one at a time."""
+    """One group's transfers, one at a time. under_way: proposals must be refused."""
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
         self._group = group
         self._node = node
+        self.under_way = False
         self._done: Done | None = None
         self._deadline = 0.0
         self._target = 0
@@ -27,11 +28,6 @@ class LeaderTransfer:
 
     def __bool__(self) -> bool:
         return self.under_way
-
-    @property
-    def under_way(self) -> bool:
-        """Whether proposals must be refused."""
-        return self._done is not None
 
     def start(self, to_node: int | None, deadline: float, done: Done) -> None:
         """Calls done(node) once another node leads. None: the follower with the longest matching log."""
@@ -50,6 +46,7 @@ class LeaderTransfer:
             answer(done, Busy("another transfer of the leadership is under way", 100))
         else:
             self._target, self._deadline, self._done, self._asked = target, deadline, done, False
+            self.under_way = True
             self._node.mark(group)
 
     def advance(self) -> None:
@@ -62,8 +59,9 @@ class LeaderTransfer:
 
     def end(self, outcome: int | RaftError) -> None:
         """Another node leads, or the transfer failed."""
-        done, self._done = self._done, None
+        done, self._done, self.under_way = self._done, None, False
         if done is not None:
+            self._node.mark(self._group)  # proposals may have waited
             answer(done, outcome)
 
     def expire(self, now: float) -> None:

@@ -6,9 +6,12 @@ Created when a replica becomes leader, dropped when it stops. Pure.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 
 from holdfast_raft.consensus.guard import committed_index
 from holdfast_raft.consensus.progress import Progress
+
+_MATCH = attrgetter("match")
 
 
 class Leadership:
@@ -22,7 +25,7 @@ class Leadership:
 
     def committed_index(self, own_durable_index: int) -> int:
         """The highest index that is durable on a majority. The leader counts with its own durable index."""
-        return committed_index([own_durable_index, *(p.match for p in self.followers.values())])
+        return committed_index([own_durable_index, *map(_MATCH, self.followers.values())])
 
     def confirmed_at(self, now: float) -> float:
         """When the leader sent its latest message that a majority confirmed. For a group of one: now."""

@@ -69,7 +69,12 @@ class GroupWal(Protocol):
 
 
 class Journal:
-    """See the module docstring."""
+    """See the module docstring. Only the journal changes its attributes.
+
+    Attributes:
+        base_index, last_index, last_term: the ends of the log.
+        durable_index: the last index known to be on disk.
+    """
 
     def __init__(self, wal: GroupWal, recovered: RecoveredGroup) -> None:
         """Starts from what the WAL recovered. All of it is durable: it was synced again at open."""
@@ -80,29 +85,14 @@ class Journal:
         self._term = recovered.term
         self._vote = recovered.vote
         self._unsynced: deque[tuple[int, int]] = deque()  # (lsn, index), both ascending
-        self._durable_index = self._entries[-1][1]
+        self.base_index = base_index
+        _, self.last_index, self.last_term = self._entries[-1]
+        self.durable_index = self.last_index
         self.hard_state_lsn = 0  # a vote or confirmation leaves once this is durable
         self.appended_lsn = 0  # an acknowledgement of entries leaves once this is durable
         self.held_bytes = sum(len(entry[0]) for entry in self._entries)
 
     # ---- for the rest of the package ------------------------------------------------------------
-
-    @property
-    def base_index(self) -> int:
-        return self._entries[0][1]
-
-    @property
-    def last_index(self) -> int:
-        return self._entries[-1][1]
-
-    @property
-    def last_term(self) -> int:
-        return self._entries[-1][2]
-
-    @property
-    def durable_index(self) -> int:
-        """The last index known to be on disk."""
-        return self._durable_index
 
     @property
     def has_unsynced(self) -> bool:
@@ -118,25 +108,25 @@ class Journal:
         """Every record up to `durable_lsn` is on disk."""
         unsynced = self._unsynced
         while unsynced and unsynced[0][0] <= durable_lsn:
-            self._durable_index = unsynced.popleft()[1]
+            self.durable_index = unsynced.popleft()[1]
 
     def term_at(self, index: int) -> int | None:
         """Term of the entry (or the base) at `index`; None if it is not in memory."""
-        offset = index - self._entries[0][1]
-        return self._entries[offset][2] if 0 <= offset < len(self._entries) else None
+        if self.base_index <= index <= self.last_index:
+            return self._entries[index - self.base_index][2]
+        return None
 
     def from_index(self, index: int, bytes_max: int, count_max: int) -> list[Entry]:
         """Entries from `index` (> base_index) within the bounds, but at least one if there is any."""
-        offset = index - self._entries[0][1]
-        assert offset > 0, f"entry {index} is not held: the base is {self._entries[0][1]}"
-        taken: list[Entry] = []
-        size = 0
-        for position in range(offset, min(len(self._entries), offset + count_max)):
-            entry = self._entries[position]
-            size += len(entry[0])
-            if taken and size > bytes_max:
-                break
-            taken.append(entry)
+        offset = index - self.base_index
+        assert offset > 0, f"entry {index} is not held: the base is {self.base_index}"
+        taken = self._entries[offset : offset + count_max]
+        if len(taken) > 1:
+            size = 0
+            for count, entry in enumerate(taken):
+                size += len(entry[0])
+                if count and size > bytes_max:
+                    return taken[:count]
         return taken
 
     def start_after(self, index: int, term: int) -> int:
@@ -151,40 +141,43 @@ class Journal:
             self._entries = [(BASE_COMMAND, index, term)]
             self.held_bytes = len(BASE_COMMAND)
             self._unsynced.clear()
-            self._durable_index = index
+            self.base_index = self.last_index = self.durable_index = index
+            self.last_term = term
         self.appended_lsn = lsn
         return lsn
 
     def forget_below(self, index: int) -> None:
         """Frees the memory of entries up to `index`, which a snapshot covers."""
-        offset = index - self._entries[0][1]
+        offset = index - self.base_index
         if offset <= 0:
             return
         assert offset < len(self._entries), "the new base must be an entry of this log"
         _, base_index, base_term = self._entries[offset]
         self.held_bytes -= sum(len(entry[0]) for entry in self._entries[: offset + 1]) - len(BASE_COMMAND)
         self._entries[: offset + 1] = [(BASE_COMMAND, base_index, base_term)]
+        self.base_index = base_index
 
     # ---- PySyncObj's Journal interface -----------------------------------------------------------
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        assert idx == self._entries[-1][1] + 1, "entries are appended without gaps"
+        assert idx == self.last_index + 1, "entries are appended without gaps"
         lsn = self._wal.append_entry(self._group, idx, term, command)
         self._entries.append((command, idx, term))
         self._unsynced.append((lsn, idx))
-        self.appended_lsn = lsn
+        self.last_index, self.last_term, self.appended_lsn = idx, term, lsn
         self.held_bytes += len(command)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - PySyncObj's names
         """Drops the entries from position `entryFrom` on, also on disk."""
         assert entryFrom > 0, "the base is never dropped"
-        index = self._entries[0][1] + entryFrom
+        index = self.base_index + entryFrom
         self.appended_lsn = self._wal.truncate(self._group, index)
         self.held_bytes -= sum(len(entry[0]) for entry in self._entries[entryFrom:])
+        _, self.last_index, self.last_term = self._entries[entryFrom - 1]
         del self._entries[entryFrom:]
         while self._unsynced and self._unsynced[-1][1] >= index:
             self._unsynced.pop()
-        self._durable_index = min(self._durable_index, index - 1)
+        self.durable_index = min(self.durable_index, index - 1)
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: ARG002, N802, N803
         raise AssertionError("PySyncObj's compaction is not used: see start_after")
@@ -209,7 +202,7 @@ class Journal:
         """Not stored: after a restart the commit index is that of the snapshot (D12)."""
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
-        return self._entries[0][1]
+        return self.base_index
 
     def setCurrentTerm(self, term: int, votedForNodeId: int | None) -> None:  # noqa: N802, N803
         if (term, votedForNodeId) == (self._term, self._vote):
@@ -231,5 +224,5 @@ class Journal:
     def __repr__(self) -> str:
         return (
             f"<Journal of group {self._group}: ({self.base_index}..{self.last_index}],"
-            f" durable to {self._durable_index}, term {self._term}>"
+            f" durable to {self.durable_index}, term {self._term}>"
         )

@@ -5,16 +5,21 @@ receives the current term and steps down. A message of a later term ends the cur
 payloads and index requests do not depend on the term.
 
 `Group` handles what follows from a message: it is marked for a turn, and adapts to a new role, term or
-leader.
+leader. The messages of the steady state change none of these, so they have short paths, which request only
+the work that they cause. tests/property/test_short_paths.py checks that both ways give the same.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from typing import Any
 
 from holdfast_raft.consensus.candidacy import Candidacy
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.guard import Broken
+from holdfast_raft.consensus.leader_transfer import LeaderTransfer
+from holdfast_raft.consensus.progress import Phase
 from holdfast_raft.consensus.reads.barriers import Barriers
 from holdfast_raft.consensus.reads.staleness import Contact, LeaderContact
 from holdfast_raft.consensus.replication import Replication
@@ -42,6 +47,8 @@ from holdfast_raft.transport.messages import (
 
 logger = logging.getLogger(__name__)
 
+_REPLICATE = Phase.REPLICATE
+
 
 class MessageHandler:
     """See the module docstring."""
@@ -54,6 +61,7 @@ class MessageHandler:
         replication: Replication,
         barriers: Barriers,
         contact: LeaderContact,
+        transfer: LeaderTransfer,
     ) -> None:
         self._group = group
         self._node = node
@@ -64,13 +72,24 @@ class MessageHandler:
         self._replication = replication
         self._barriers = barriers
         self._contact = contact
+        self._transfer = transfer
+        self._now = node.clock.monotonic
+        self._short_paths: dict[type, Callable[[int, int, Any], bool]] = {
+            Append: self._take_next_entries,
+            AppendReply: self._take_confirmation,
+            IndexRequest: self._take_index_request,
+            IndexReply: self._take_index_reply,
+        }
 
     def receive(self, sender: int, message: RaftMessage) -> None:
         """Takes a message that names this group."""
         group = self._group
         if group.stopped or sender not in self._others:
             return
-        body, term = message.body, message.term
+        _, term, body = message
+        short_path = self._short_paths.get(type(body))
+        if short_path is not None and short_path(sender, term, body):
+            return
         self._node.mark(group)
         if isinstance(body, PreVote):
             self._candidacy.take_pre_vote(sender, body)
@@ -78,10 +97,6 @@ class MessageHandler:
             self._candidacy.take_pre_vote_reply(sender, term, body)
         elif isinstance(body, GroupPayload):
             group.machine.received(sender, body.data)
-        elif isinstance(body, IndexRequest):
-            self._barriers.take_request(sender, body)
-        elif isinstance(body, IndexReply):
-            self._barriers.take_reply(body)
         elif isinstance(body, ReplicaRetired | ReplicaCreated):
             self._take_replica_notice(sender, body)
         elif term < group.term:  # D5: a reply counts only in the term in which it was sent
@@ -90,6 +105,46 @@ class MessageHandler:
         else:
             self._take_current(sender, term, body)
         group.update_role()
+
+    # ---- short paths: each returns False, without any effect, for a message that is not its case -----
+
+    def _take_next_entries(self, sender: int, term: int, append: Append) -> bool:
+        group, engine, node = self._group, self._engine, self._node
+        if node.disk_is_full() or not engine.take_next(sender, term, append):
+            return False
+        self._election.heard_leader(self._now())
+        journal = group.journal
+        confirmation = RaftMessage(group.id, term, AppendReply(True, journal.last_index))
+        node.post(sender, confirmation, journal.appended_lsn)
+        node.await_sync(group)
+        if engine.commit_index > engine.applied_index:
+            node.mark_log(group)
+        return True
+
+    def _take_confirmation(self, sender: int, term: int, reply: AppendReply) -> bool:
+        group = self._group
+        leadership = group.leadership
+        if leadership is None or term != leadership.term or not reply.matched:
+            return False
+        follower = leadership.followers[sender]
+        if follower.phase is not _REPLICATE:
+            return False
+        follower.heard_at = self._now()
+        follower.replied(reply)
+        may_commit = follower.match > self._engine.commit_index
+        if may_commit or follower.next <= group.journal.last_index or self._transfer.under_way:
+            self._node.mark_log(group)
+        return True
+
+    def _take_index_request(self, sender: int, _: int, request: IndexRequest) -> bool:
+        self._barriers.take_request(sender, request)
+        return True
+
+    def _take_index_reply(self, _: int, __: int, reply: IndexReply) -> bool:
+        self._barriers.take_reply(reply)
+        return True
+
+    # ---- the general path ----------------------------------------------------------------------------
 
     def _take_replica_notice(self, sender: int, body: ReplicaRetired | ReplicaCreated) -> None:
         """A member's replica was retired, or created."""
@@ -179,7 +234,7 @@ class MessageHandler:
         group, engine = self._group, self._engine
         if group.stopped or sender not in self._others:
             return 0
-        if engine.follows(sender, beat.term):  # the common case: every heartbeat of a quiet group
+        if beat.term == engine.term and sender == engine.leader:  # the common case
             self._election.heard_leader(now)
         elif beat.term < engine.term:
             return engine.term
@@ -187,13 +242,19 @@ class MessageHandler:
             self._follow(sender, beat.term)
             group.update_role()
         if beat.commit_index > engine.commit_index:
-            before = engine.commit_index
-            engine.advance_commit(beat.commit_index)
-            if engine.commit_index > before:
-                self._node.mark(group)
+            self.take_commit(sender, beat.term, beat.commit_index)
         if echoed_at is not None:
             self._contact.heard(Contact(echoed_at, beat.quorum_age_ms / 1000, beat.commit_index))
         return None
+
+    def take_commit(self, sender: int, term: int, commit_index: int) -> None:
+        """Takes a commit index. It counts only from the leader that this replica follows."""
+        engine = self._engine
+        if term == engine.term and sender == engine.leader and not self._group.stopped:
+            before = engine.commit_index
+            engine.advance_commit(commit_index)
+            if engine.commit_index > before:
+                self._node.mark_log(self._group)
 
     def take_term(self, sender: int, term: int) -> None:
         """A member refused a heartbeat or a barrier and replied with its term."""

@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.log import LogPosition
@@ -75,13 +76,13 @@ class OwnSnapshots:
 
     # ---- taking one ----------------------------------------------------------------------------------
 
-    def step(self, *, may_start: bool) -> None:
-        """Continues the snapshot that is being taken, or starts one that is due."""
+    def step(self, is_receiving: Callable[[], bool]) -> None:
+        """Continues the snapshot that is being taken, or starts one that is due while none is received."""
         if self._taking is not None:
             self._continue(self._taking)
         elif self.is_wanted or self._applied_bytes >= self._node.log_limits.snapshot_after_bytes:
             self.is_wanted = False
-            if may_start:
+            if not is_receiving():
                 self._start()
 
     def _start(self) -> None:

@@ -29,6 +29,8 @@ class Phase(Enum):
     SNAPSHOT = "snapshot"
 
 
+_PROBE, _REPLICATE = Phase.PROBE, Phase.REPLICATE  # an enum is slow to look into
+
 # A follower's disk may be slow, and its replies to snapshot chunks wait for the disk.
 _QUIET_TICKS_MAX = {
     Phase.PROBE: PROBE_TICKS_MAX,
@@ -69,17 +71,17 @@ class Progress:
 
     def may_send(self) -> bool:
         """Whether another append may be sent now."""
-        if self.phase is Phase.PROBE:
+        if self.phase is _PROBE:
             return not self.probe_pending
         return (
-            self.phase is Phase.REPLICATE
+            self.phase is _REPLICATE
             and len(self._in_flight) < MESSAGES_IN_FLIGHT_MAX
             and self._in_flight_bytes < BYTES_IN_FLIGHT_MAX
         )
 
     def sent(self, last_index: int, size_bytes: int) -> None:
         """An append that ends with `last_index` was sent."""
-        if self.phase is Phase.PROBE:
+        if self.phase is _PROBE:
             self.probe_pending = True
             self._quiet_ticks = 0
             return
@@ -92,11 +94,11 @@ class Progress:
 
         Only the follower can be certain: this reply may be older than a later success.
         """
-        return not reply.matched and self.phase is Phase.PROBE and reply.index < self.match
+        return not reply.matched and self.phase is _PROBE and reply.index < self.match
 
     def replied(self, reply: AppendReply) -> bool:
         """Takes a reply of this term. Returns whether match rose."""
-        if not reply.matched and self.phase is Phase.REPLICATE and reply.index < self.match:
+        if not reply.matched and self.phase is _REPLICATE and reply.index < self.match:
             return False  # older than a success that has arrived
         self._quiet_ticks = 0
         before = self.match
@@ -105,10 +107,10 @@ class Progress:
         if reply.matched:
             while self._in_flight and self._in_flight[0][0] <= self.match:
                 self._in_flight_bytes -= self._in_flight.popleft()[1]
-            if self.phase is Phase.PROBE:
+            if self.phase is _PROBE:
                 self._become(Phase.REPLICATE)
                 self.next = self.match + 1
-        elif self.phase is Phase.REPLICATE:
+        elif self.phase is _REPLICATE:
             self._become(Phase.PROBE)
         return self.match > before
 

@@ -43,13 +43,14 @@ class Proposals:
 
     def __init__(self) -> None:
         self._by_index: dict[int, Proposal] = {}
-        self.size_bytes = 0
+        self.count = self.size_bytes = 0
 
     def __len__(self) -> int:
-        return len(self._by_index)
+        return self.count
 
     def add(self, index: int, proposal: Proposal) -> None:
         self._by_index[index] = proposal
+        self.count += 1
         self.size_bytes += proposal.size_bytes
 
     def take(self, index: int, term: int) -> Proposal | None:
@@ -57,6 +58,7 @@ class Proposals:
         proposal = self._by_index.pop(index, None)
         if proposal is None:
             return None
+        self.count -= 1
         self.size_bytes -= proposal.size_bytes
         if proposal.term != term:
             answer(proposal.done, Superseded("another leader's entry was applied instead"))
@@ -65,7 +67,7 @@ class Proposals:
 
     def fail_all(self, error: RaftError) -> None:
         """Fails every proposal with the same error."""
-        taken, self._by_index, self.size_bytes = self._by_index, {}, 0
+        taken, self._by_index, self.count, self.size_bytes = self._by_index, {}, 0, 0
         for proposal in taken.values():
             answer(proposal.done, error)
 
@@ -73,6 +75,7 @@ class Proposals:
         """Fails proposals whose deadline has passed. Their entries may still be committed."""
         for index in [i for i, proposal in self._by_index.items() if proposal.deadline <= now]:
             proposal = self._by_index.pop(index)
+            self.count -= 1
             self.size_bytes -= proposal.size_bytes
             answer(proposal.done, DeadlinePassed("the deadline passed before the entry was applied"))
 

@@ -9,9 +9,11 @@ How a follower takes entries: `Engine.take_append`. How a replica takes its own 
 from __future__ import annotations
 
 import logging
+from typing import NamedTuple
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.guard import snapshot_is_obsolete
+from holdfast_raft.consensus.leadership import Leadership
 from holdfast_raft.consensus.log import LogPosition
 from holdfast_raft.consensus.own_snapshots import OwnSnapshots
 from holdfast_raft.consensus.progress import Phase, Progress
@@ -19,15 +21,23 @@ from holdfast_raft.snapshots.disk_space import SnapshotAdmission
 from holdfast_raft.snapshots.files import SnapshotDamaged
 from holdfast_raft.snapshots.transfer import SnapshotReceiver, SnapshotSender
 from holdfast_raft.state_machine import CorruptImage
-from holdfast_raft.transport.messages import Append, SnapshotChunk, SnapshotReply
+from holdfast_raft.transport.messages import Append, RaftMessage, SnapshotChunk, SnapshotReply
 
 logger = logging.getLogger(__name__)
 
 APPEND_BYTES_MAX = 1024 * 1024
 BULK_QUEUED_MAX = 16 * 1024 * 1024
 """For all groups together, on the bulk lane to one peer. The transport ends a connection at 64 MiB."""
-COMMIT_DELAY = 0.002
-"""Seconds after which followers receive a commit index that no append has carried to them."""
+_PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # an enum is slow to look into
+
+
+class _Prepared(NamedTuple):
+    """An append. Followers at the same position get the same object, which the transport encodes once."""
+
+    message: RaftMessage
+    first: int
+    last: int
+    size_bytes: int
 
 
 class Replication:
@@ -36,103 +46,92 @@ class Replication:
     def __init__(self, group: GroupView, node: GroupContext, snapshots: OwnSnapshots) -> None:
         self._group = group
         self._node = node
+        self._is_connected = node.is_connected
         self._snapshots = snapshots
         self._sending: dict[int, SnapshotSender] = {}
         self._receiving: SnapshotReceiver | None = None
         self._room = SnapshotAdmission(node.store.disk.free_bytes, node.clock.monotonic)
-        self._commit_due = False
-        self._announced = 0  # the commit index at the last `commit_rose`
-        self._commit_due_at = 0.0
+        self._append: _Prepared | None = None  # within one `send`
 
     # ---- leader: entries and commit index ------------------------------------------------------------
 
-    def send(self) -> None:
+    def send(self, leadership: Leadership) -> None:
         """Sends every follower what it may receive now."""
-        leadership = self._group.leadership
-        if leadership is None:
-            return
+        group = self._group
+        last_index, commit_index, all_know = group.journal.last_index, group.engine.commit_index, True
         for peer, progress in leadership.followers.items():
-            if self._node.is_connected(peer):
+            if (progress.next <= last_index or progress.phase is not _REPLICATE) and self._is_connected(peer):
                 self._feed(peer, progress)
+            if progress.commit_sent < commit_index:
+                all_know = False
+        self._append = None
+        if all_know:
+            self._node.commits.cancel(group.id)
 
     def _feed(self, peer: int, progress: Progress) -> None:
         journal = self._group.journal
-        if progress.phase is Phase.SNAPSHOT:
+        if progress.phase is _SNAPSHOT:
             self._feed_snapshot(peer, progress)
             return
-        while progress.may_send() and (progress.next <= journal.last_index or progress.phase is Phase.PROBE):
+        while (progress.next <= journal.last_index or progress.phase is _PROBE) and progress.may_send():
             if progress.next <= journal.base_index:
                 self._start_snapshot(peer, progress)
                 return
-            if self._node.queued_bytes(peer) > BULK_QUEUED_MAX:
-                return  # `tick` tries again
             if not self._send_append(peer, progress):
                 return
 
     def _send_append(self, peer: int, progress: Progress) -> bool:
-        group, journal = self._group, self._group.journal
-        first = progress.next
-        limits = self._node.log_limits
-        entries = journal.from_index(first, APPEND_BYTES_MAX, limits.append_entries)
-        size = sum(len(entry[0]) for entry in entries)
-        last = first + len(entries) - 1
-        bulk = size >= limits.bulk_bytes or progress.match < progress.bulk_until
-        body = Append(
-            first - 1,
-            journal.term_at(first - 1) or 0,
-            group.commit_index,
-            tuple((entry[2], entry[0]) for entry in entries),
-        )
-        if not self._node.send(peer, group.id, group.term, body, 0, bulk):
+        node, append = self._node, self._append
+        if append is None or append.first != progress.next:
+            append = self._append = self._prepare(progress.next)
+        message, _, last, size = append
+        bulk = size >= node.log_limits.bulk_bytes or progress.match < progress.bulk_until
+        if bulk and node.queued_bytes(peer) > BULK_QUEUED_MAX:
+            return False  # `tick` tries again
+        if not node.post(peer, message, 0, bulk=bulk):
             return False
         if bulk:
             progress.bulk_until = max(progress.bulk_until, last)
         progress.sent(last, size)
-        progress.commit_sent = group.commit_index
+        progress.commit_sent = self._group.engine.commit_index
         return True
 
-    def commit_rose(self) -> None:
-        """Followers receive the new commit index with the next append, or after COMMIT_DELAY without one."""
-        leadership, before, self._announced = (
-            self._group.leadership,
-            self._announced,
-            self._group.commit_index,
-        )
-        followers = leadership.followers.values() if leadership is not None else ()
-        # If appends have carried the index before, the delay starts again: a steady writer needs no message.
-        if not self._commit_due or all(progress.commit_sent >= before for progress in followers):
-            self._commit_due_at = self._node.clock.monotonic() + COMMIT_DELAY
-        if not self._commit_due:
-            self._commit_due = True
-            self._node.call_later(COMMIT_DELAY, self._commit_timer_fired)
+    def _prepare(self, first: int) -> _Prepared:
+        group = self._group
+        journal, engine = group.journal, group.engine
+        entries, size = [], 0
+        for command, _, term in journal.from_index(
+            first, APPEND_BYTES_MAX, self._node.log_limits.append_entries
+        ):
+            entries.append((term, command))
+            size += len(command)
+        body = Append(first - 1, journal.term_at(first - 1) or 0, engine.commit_index, tuple(entries))
+        return _Prepared(RaftMessage(group.id, engine.term, body), first, first + len(entries) - 1, size)
 
-    def _commit_timer_fired(self) -> None:
-        left = self._commit_due_at - self._node.clock.monotonic()
-        if left > COMMIT_DELAY / 100:
-            self._node.call_later(left, self._commit_timer_fired)
-        else:
-            self.send_commit_to_all()
+    def commit_rose(self) -> None:
+        """Followers receive the new commit index with the next append, or a little later without one."""
+        self._node.commits.announce_later(self._group.id, self.send_commit_to_all)
 
     def send_commit_to_all(self) -> None:
         """Sends the commit index to the followers that no append has brought it to."""
-        self._commit_due = False
         leadership = self._group.leadership
         if leadership is not None:
-            for peer in leadership.followers:
-                self.send_commit(peer)
+            for peer, progress in leadership.followers.items():
+                self._tell_commit(peer, progress)
 
     def send_commit(self, peer: int) -> None:
         """Sends a follower the commit index, unless an append has brought it."""
-        group = self._group
-        progress = group.leadership.followers.get(peer) if group.leadership is not None else None
-        if progress is None or progress.phase is not Phase.REPLICATE or progress.match < progress.bulk_until:
-            return
-        if progress.commit_sent >= group.commit_index or progress.next <= group.journal.base_index:
-            return
-        previous = progress.next - 1
-        body = Append(previous, group.journal.term_at(previous) or 0, group.commit_index, ())
-        if self._node.send(peer, group.id, group.term, body, 0, False):
-            progress.commit_sent = group.commit_index
+        leadership = self._group.leadership
+        if leadership is not None:
+            self._tell_commit(peer, leadership.followers[peer])
+
+    def _tell_commit(self, peer: int, progress: Progress) -> None:
+        """Not while entries are on the bulk lane: the index would overtake them, and have no effect."""
+        engine = self._group.engine
+        is_ready = progress.phase is _REPLICATE and progress.match >= progress.bulk_until
+        if is_ready and progress.commit_sent < engine.commit_index:
+            progress.commit_sent = engine.commit_index
+            self._node.commits.tell(peer, self._group.id, engine.term, engine.commit_index)
 
     def tick(self) -> None:
         """Once a heartbeat while leading: starts over with followers that have not replied for too long."""
@@ -229,7 +228,6 @@ class Replication:
 
     # ---- follower: receiving a snapshot --------------------------------------------------------------
 
-    @property
     def is_receiving(self) -> bool:
         """Whether a leader's snapshot is on its way in."""
         return self._receiving is not None

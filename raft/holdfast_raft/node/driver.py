@@ -21,7 +21,8 @@ import random
 from collections import deque
 from collections.abc import Callable
 
-from holdfast_raft.consensus.context import GroupView
+from holdfast_raft.consensus.commit_notices import CommitNotices
+from holdfast_raft.consensus.context import GroupView, Post
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import LogLimits
@@ -40,10 +41,12 @@ from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.transport.base import Transport
 from holdfast_raft.transport.messages import (
+    Commits,
     Confirm,
     HeartbeatReplies,
     Heartbeats,
     MessageBody,
+    NodeMessage,
     NodePayload,
     PeerMessage,
     RaftMessage,
@@ -104,16 +107,19 @@ class Driver:
         self.on_data: Callable[[int, bytes], None] = lambda _node, _data: None
         self._wal = wal
         self._transport = transport
-        self.flush = transport.flush
+        self.is_connected = transport.is_connected
         self._runner = runner
         self._fatal = fatal
         self._closed = False
         self._inbox: deque[tuple[int, PeerMessage]] = deque()
         self._events: deque[Callable[[], None]] = deque()
         self._outbox = Outbox(wal, transport)
-        self._post = self._outbox.post
+        self.post: Post = self._outbox.post
+        self.commits = CommitNotices(clock, self.post)
         self.when_durable = self._outbox.when_durable
         self._marked: dict[int, GroupView] = {}
+        self._log_marked: dict[int, GroupView] = {}
+        self._unsynced: dict[int, GroupView] = {}
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._requests = itertools.count(rng.getrandbits(48))
@@ -123,7 +129,7 @@ class Driver:
         self._timer_at = float("inf")
         self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
         self._retention = LogRetention(wal, self.groups, self._copies.table, clock, runner.on_wal_thread)
-        self._heartbeats = HeartbeatExchange(self.groups, clock, self._post)
+        self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
         self._next_tick = now
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
@@ -239,7 +245,7 @@ class Driver:
     def send_data(self, node: int, data: bytes, *, bulk: bool = False) -> bool:
         """Sends bytes to `on_data` of another node. They may be lost. False: not connected."""
         assert len(data) <= DATA_BYTES_MAX, f"{len(data)} bytes in one message"
-        sent = self._post(node, NodePayload(data), 0, bulk=bulk)
+        sent = self.post(node, NodePayload(data), 0, bulk=bulk)
         if sent and not self._in_turn:
             self.wake_soon()
         return sent
@@ -253,10 +259,11 @@ class Driver:
     # ---- GroupContext: what groups use ---------------------------------------------------------------
 
     def send(self, peer: int, group: int, term: int, body: MessageBody, lsn: int, bulk: bool) -> bool:
-        return self._post(peer, RaftMessage(group, term, body), lsn, bulk=bulk)
+        return self.post(peer, RaftMessage(group, term, body), lsn, bulk=bulk)
 
-    def is_connected(self, peer: int) -> bool:
-        return self._transport.is_connected(peer)
+    def flush(self) -> None:
+        self.commits.send(self.clock.monotonic())
+        self._transport.flush()
 
     def queued_bytes(self, peer: int) -> int:
         return self._transport.queued_bytes(peer)
@@ -264,6 +271,18 @@ class Driver:
     def mark(self, group: GroupView) -> None:
         self._marked[group.id] = group
         if not self._in_turn:  # otherwise this turn runs it, or requests another turn at its end
+            self.wake_soon()
+
+    def mark_log(self, group: GroupView) -> None:
+        self._log_marked[group.id] = group
+        if not self._in_turn:
+            self.wake_soon()
+
+    def await_sync(self, group: GroupView) -> None:
+        self._unsynced[group.id] = group
+
+    def need_turn(self) -> None:
+        if not self._in_turn:
             self.wake_soon()
 
     def next_request(self) -> int:
@@ -356,32 +375,42 @@ class Driver:
                 self._tick_put_off = True
                 self._tick_at(max(self._next_tick, now + self.timing.heartbeat / 2))
         self._drain()
-        self._run_timers(now)
+        timers = self._timers
+        while timers and timers[0][0] <= now:
+            heapq.heappop(timers)[2]()
         if now >= self._next_tick:
             self._tick(now)
         self._run_groups()
         self._copies.turn()
         for peer, confirm in self.barriers.requests(now, self._transport.is_connected):
-            self._post(peer, confirm, 0)
-        self._wal_sync.start(now)
+            self.post(peer, confirm, 0)
+        self.commits.send(now)
         self._transport.flush()
+        if self.committed.unwritten:
+            self.committed.write()
+        self._wal_sync.start(now)  # last, because its thread competes for the interpreter
 
     def _drain(self) -> None:
         while self._inbox:
             peer, message = self._inbox.popleft()
-            self._take(peer, message)
+            if isinstance(message, RaftMessage):
+                self._take_addressed(peer, message)
+            else:
+                self._take(peer, message)
         while self._events:
             self._events.popleft()()
 
-    def _take(self, peer: int, message: PeerMessage) -> None:
-        if isinstance(message, RaftMessage):
-            self._take_addressed(peer, message)
+    def _take(self, peer: int, message: NodeMessage) -> None:
+        if isinstance(message, Commits):
+            for number, term, commit_index in message.groups:
+                if number in self.groups:
+                    self.groups[number].take_commit(peer, term, commit_index)
         elif isinstance(message, Heartbeats):
             self._heartbeats.take(peer, message)
         elif isinstance(message, HeartbeatReplies):
             self._heartbeats.take_replies(peer, message)
         elif isinstance(message, Confirm):
-            self._post(peer, *self._replicas.confirm(peer, message))
+            self.post(peer, *self._replicas.confirm(peer, message))
         elif isinstance(message, NodePayload):
             self._take_data(peer, message.data)
         else:
@@ -403,12 +432,11 @@ class Driver:
         """Runs the groups with work once. Groups that are marked by this run in the next turn."""
         marked, self._marked = self._marked, {}
         for group in marked.values():
+            self._log_marked.pop(group.id, None)
             group.turn()
-
-    def _run_timers(self, now: float) -> None:
-        timers = self._timers
-        while timers and timers[0][0] <= now:
-            heapq.heappop(timers)[2]()
+        marked, self._log_marked = self._log_marked, {}
+        for group in marked.values():
+            group.advance()
 
     def _tick(self, now: float) -> None:
         self._tick_put_off = False
@@ -430,13 +458,13 @@ class Driver:
 
     def _arm(self) -> None:
         """Sets the timer to the next moment at which something is due."""
-        due = min(self._next_tick, self._wal_sync.mark_at, self.barriers.next_late_at)
+        due = min(self._next_tick, self._wal_sync.mark_at, self.barriers.next_late_at, self.commits.due_at)
         if self._timers and self._timers[0][0] < due:
             due = self._timers[0][0]
-        if self._marked or self.barriers.has_waiting:
+        if self._marked or self._log_marked or self.barriers.has_waiting:
             self.wake_soon()
             return
-        if due == self._timer_at and self._cancel_timer is not None:
+        if due >= self._timer_at and self._cancel_timer is not None:  # an empty turn is rarer than a change
             return
         if self._cancel_timer is not None:
             self._cancel_timer()
@@ -445,7 +473,8 @@ class Driver:
 
     def _timer_fired(self) -> None:
         self._cancel_timer = None
-        self.wake_soon()
+        if not (self._turn_soon or self._closed):
+            self.turn()
 
     # ---- the WAL -------------------------------------------------------------------------------------
 
@@ -457,9 +486,12 @@ class Driver:
             self._outbox.release(durable)
             self._transport.flush()  # before the turn, which may apply entries
             self._copies.synced(durable)
-            for group in self.groups.values():
-                if group.journal.has_unsynced:
-                    group.synced(durable)
+            # A marked group may have appended entries since its last turn.
+            waiting, self._unsynced = self._unsynced | self._marked | self._log_marked, {}
+            for group in waiting.values():
+                group.synced(durable)
+                if group.journal.durable_index < group.journal.last_index:
+                    self._unsynced[group.id] = group
         finally:
             self._in_turn = False
         self.turn()

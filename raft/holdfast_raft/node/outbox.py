@@ -9,20 +9,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple
 
 from holdfast_raft.transport.base import Transport
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.wal.wal import Wal
-
-
-class _Held(NamedTuple):
-    """A message that waits for its record."""
-
-    lsn: int
-    peer: int
-    message: PeerMessage
-    bulk: bool
 
 
 class Outbox:
@@ -31,16 +21,16 @@ class Outbox:
     def __init__(self, wal: Wal, transport: Transport) -> None:
         self._wal = wal
         self._transport = transport
-        self._held: deque[_Held] = deque()
+        self._held: deque[tuple[int, int, PeerMessage, bool]] = deque()  # LSN, peer, message, bulk
         self._waits: deque[tuple[int, Callable[[], None]]] = deque()
 
     def post(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool:
         """Sends once `lsn` is durable. False: not connected."""
-        if lsn <= self._wal.durable_lsn:
+        if not lsn or lsn <= self._wal.durable_lsn:
             return self._transport.send(peer, message, bulk=bulk)
         if not self._transport.is_connected(peer):
             return False
-        self._held.append(_Held(lsn, peer, message, bulk))
+        self._held.append((lsn, peer, message, bulk))
         return True
 
     def when_durable(self, lsn: int, act: Callable[[], None]) -> None:
@@ -52,12 +42,12 @@ class Outbox:
 
     def disconnected(self, peer: int) -> None:
         """Drops the messages that wait for the peer."""
-        self._held = deque(held for held in self._held if held.peer != peer)
+        self._held = deque(held for held in self._held if held[1] != peer)
 
     def release(self, durable_lsn: int) -> None:
         """Sends the messages, then runs the callbacks, whose records are durable now."""
         held = self._held
-        while held and held[0].lsn <= durable_lsn:
+        while held and held[0][0] <= durable_lsn:
             _, peer, message, bulk = held.popleft()
             self._transport.send(peer, message, bulk=bulk)
         waits = self._waits

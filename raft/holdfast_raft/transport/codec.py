@@ -21,6 +21,9 @@ from holdfast_raft.transport.handshake_codec import WireError
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.v1 import peer_pb2 as pb
 
+_new = tuple.__new__
+"""Makes a named tuple in half the time of its constructor."""
+
 _PLAIN_KINDS: dict[str, type[Any]] = {
     "vote": m.Vote,
     "vote_reply": m.VoteReply,
@@ -50,8 +53,7 @@ def encode(message: PeerMessage) -> bytes:
     envelope = pb.Envelope()
     wire = envelope.messages.add()
     if isinstance(message, m.RaftMessage):
-        wire.group, wire.term = message.group, message.term
-        body = message.body
+        wire.group, wire.term, body = message
         _WRITERS[type(body)](wire, body)
     else:
         _WRITERS[type(message)](wire, message)
@@ -61,14 +63,16 @@ def encode(message: PeerMessage) -> bytes:
 def _write_append(wire: pb.Message, body: m.Append) -> None:
     append = wire.append
     # Assigning a field, even to zero, makes the submessage present. Without fields it needs SetInParent.
-    append.prev_index, append.prev_term, append.commit_index = body[:3]
+    append.prev_index, append.prev_term, append.commit_index, entries = body
     add = append.entries.add
-    for term, data in body.entries:
-        add(term=term, data=data)
+    for each in entries:
+        entry = add()  # keywords take twice as long
+        entry.term, entry.data = each
 
 
 def _write_append_reply(wire: pb.Message, body: m.AppendReply) -> None:
-    wire.append_reply.matched, wire.append_reply.index = body
+    reply = wire.append_reply
+    reply.matched, reply.index = body
 
 
 def _write_match_notice(wire: Any, notice: m.MatchNotice) -> None:
@@ -80,7 +84,8 @@ def _write_index_request(wire: pb.Message, body: m.IndexRequest) -> None:
 
 
 def _write_index_reply(wire: pb.Message, body: m.IndexReply) -> None:
-    wire.index_reply.request, wire.index_reply.ok, wire.index_reply.index = body
+    reply = wire.index_reply
+    reply.request, reply.ok, reply.index = body
 
 
 def _write_heartbeats(wire: pb.Message, message: m.Heartbeats) -> None:
@@ -94,6 +99,17 @@ def _write_heartbeats(wire: pb.Message, message: m.Heartbeats) -> None:
         beats.quorum_ages_ms.extend(quorum_ages_ms)
 
 
+def _write_commits(wire: pb.Message, message: m.Commits) -> None:
+    beats = wire.heartbeats
+    beats.only_commits, beats.wall_ms = True, message.wall_ms
+    if message.groups:
+        groups, terms, commit_indexes = zip(*message.groups, strict=True)
+        beats.groups.extend(groups)
+        beats.terms.extend(terms)
+        beats.commit_indexes.extend(commit_indexes)
+        beats.quorum_ages_ms.extend([0] * len(groups))
+
+
 def _write_heartbeat_replies(wire: pb.Message, message: m.HeartbeatReplies) -> None:
     replies = wire.heartbeat_replies
     replies.echo_ns, replies.sent_at_ns, replies.wall_ms = message[:3]
@@ -105,8 +121,10 @@ def _write_heartbeat_replies(wire: pb.Message, message: m.HeartbeatReplies) -> N
 def _write_confirm(wire: pb.Message, message: m.Confirm) -> None:
     confirm = wire.confirm
     confirm.boot, confirm.counter = message.nonce
-    for group, term in message.groups:
-        confirm.groups.add(group=group, term=term)
+    add = confirm.groups.add
+    for each in message.groups:
+        asked = add()
+        asked.group, asked.term = each
 
 
 def _write_confirm_reply(wire: pb.Message, message: m.ConfirmReply) -> None:
@@ -147,6 +165,7 @@ _WRITERS: dict[type, Callable[[pb.Message, Any], None]] = {
     m.CopyEntries: _write_copy_entries,
     m.Heartbeats: _write_heartbeats,
     m.HeartbeatReplies: _write_heartbeat_replies,
+    m.Commits: _write_commits,
     m.Confirm: _write_confirm,
     m.ConfirmReply: _write_confirm_reply,
 }
@@ -168,21 +187,21 @@ def decode(data: bytes) -> list[PeerMessage]:
     if envelope.HasField("hello"):
         raise WireError("a hello after the first message")
     decoded: list[PeerMessage] = []
-    for wire in envelope.messages:
+    for wire in envelope.messages[:]:  # protobuf's lists are slow to iterate
         kind = wire.WhichOneof("kind")
         if kind is None:
             raise WireError("a kind of message that this version does not know")
         read = _GROUP_READERS.get(kind)
         if read is not None:
-            decoded.append(m.RaftMessage(wire.group, wire.term, read(getattr(wire, kind))))
+            decoded.append(_new(m.RaftMessage, (wire.group, wire.term, read(getattr(wire, kind)))))
         else:
             decoded.append(_NODE_READERS[kind](getattr(wire, kind)))
     return decoded
 
 
 def _read_append(wire: pb.Append) -> m.Append:
-    entries = tuple([(entry.term, entry.data) for entry in wire.entries])
-    return m.Append(wire.prev_index, wire.prev_term, wire.commit_index, entries)
+    entries = tuple([(entry.term, entry.data) for entry in wire.entries[:]])
+    return _new(m.Append, (wire.prev_index, wire.prev_term, wire.commit_index, entries))
 
 
 def _read_copy_entries(wire: pb.CopyEntries) -> m.CopyEntries:
@@ -193,26 +212,28 @@ def _read_copy_entries(wire: pb.CopyEntries) -> m.CopyEntries:
     )  # fmt: skip
 
 
-def _read_heartbeats(wire: pb.Heartbeats) -> m.Heartbeats:
-    columns = wire.groups, wire.terms, wire.commit_indexes, wire.quorum_ages_ms
+def _read_heartbeats(wire: pb.Heartbeats) -> m.Heartbeats | m.Commits:
+    columns = wire.groups[:], wire.terms[:], wire.commit_indexes[:], wire.quorum_ages_ms[:]
     if len(set(map(len, columns))) != 1:
         raise WireError("heartbeats with columns of different lengths")
+    if wire.only_commits:
+        return m.Commits(wire.wall_ms, tuple(zip(*columns[:3], strict=True)))
     groups = tuple(map(m.Heartbeat, *columns))
     return m.Heartbeats(wire.sent_at_ns, wire.echo_ns, wire.wall_ms, groups)
 
 
 def _read_heartbeat_replies(wire: pb.HeartbeatReplies) -> m.HeartbeatReplies:
-    others = tuple([(other.group, other.term) for other in wire.others])
-    return m.HeartbeatReplies(wire.echo_ns, wire.sent_at_ns, wire.wall_ms, tuple(wire.groups), others)
+    others = tuple([(other.group, other.term) for other in wire.others[:]])
+    return m.HeartbeatReplies(wire.echo_ns, wire.sent_at_ns, wire.wall_ms, tuple(wire.groups[:]), others)
 
 
 def _read_confirm(wire: pb.Confirm) -> m.Confirm:
-    return m.Confirm(m.Nonce(wire.boot, wire.counter), tuple([(g.group, g.term) for g in wire.groups]))
+    return m.Confirm(m.Nonce(wire.boot, wire.counter), tuple([(g.group, g.term) for g in wire.groups[:]]))
 
 
 def _read_confirm_reply(wire: pb.ConfirmReply) -> m.ConfirmReply:
-    others = tuple([(other.group, other.term) for other in wire.others])
-    return m.ConfirmReply(m.Nonce(wire.boot, wire.counter), tuple(wire.groups), others)
+    others = tuple([(other.group, other.term) for other in wire.others[:]])
+    return m.ConfirmReply(m.Nonce(wire.boot, wire.counter), tuple(wire.groups[:]), others)
 
 
 def _plain_reader(kind: type[Any]) -> Callable[[Any], Any]:
@@ -230,7 +251,7 @@ _NODE_READERS: dict[str, Callable[[Any], PeerMessage]] = {
 _GROUP_READERS: dict[str, Callable[[Any], m.MessageBody]] = {
     **{field: _plain_reader(kind) for field, kind in _PLAIN_KINDS.items() if field not in _NODE_READERS},
     "append": _read_append,
-    "append_reply": lambda w: m.AppendReply(w.matched, w.index),
+    "append_reply": lambda w: _new(m.AppendReply, (w.matched, w.index)),
     "match_notice": lambda w: m.MatchNotice(w.index),
     "index_request": lambda w: m.IndexRequest(w.request),
     "index_reply": lambda w: m.IndexReply(w.request, w.ok, w.index),

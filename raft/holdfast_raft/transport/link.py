@@ -58,7 +58,15 @@ class LinkEnd(NamedTuple):
 class Lane:
     """One stream of a link, and the encoded messages that wait for the next flush."""
 
-    __slots__ = ("_staged", "_staged_bytes", "_was_used", "bytes_max", "missed_checks", "stream")
+    __slots__ = (
+        "_room_bytes",
+        "_staged",
+        "_staged_bytes",
+        "_was_used",
+        "bytes_max",
+        "missed_checks",
+        "stream",
+    )
 
     def __init__(self, stream: PeerStream, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -66,7 +74,7 @@ class Lane:
         self.missed_checks = 0  # since the last input
         self._was_used = False  # since the last check
         self._staged: list[bytes] = []
-        self._staged_bytes = 0
+        self._staged_bytes = self._room_bytes = 0
 
     @property
     def queued_bytes(self) -> int:
@@ -75,18 +83,21 @@ class Lane:
 
     def stage(self, encoded: bytes) -> bool:
         """Keeps a message until the next flush. False: the lane is full."""
-        if self.queued_bytes + len(encoded) > self.bytes_max:
+        if not self._staged:  # the network is asked once for each flush
+            self._room_bytes = self.bytes_max - self.stream.unsent_bytes
+        size = self._staged_bytes + len(encoded)
+        if size > self._room_bytes:
             return False
         self._staged.append(encoded)
-        self._staged_bytes += len(encoded)
+        self._staged_bytes = size
         return True
 
     def flush(self) -> None:
         """Sends the waiting messages, packed into envelopes of about PACK_BYTES."""
-        staged, self._staged, self._staged_bytes = self._staged, [], 0
+        staged, size, self._staged, self._staged_bytes = self._staged, self._staged_bytes, [], 0
         self._was_used = True
-        if len(staged) == 1:
-            self.stream.write(staged[0])
+        if size <= PACK_BYTES:
+            self.stream.write(b"".join(staged))
             return
         pack: list[bytes] = []
         size = 0

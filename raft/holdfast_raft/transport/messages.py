@@ -247,6 +247,13 @@ class HeartbeatReplies(NamedTuple):
     others: tuple[tuple[int, int], ...]
 
 
+class Commits(NamedTuple):
+    """A leader's new commit indexes that no append has carried: (group, term, index). It gets no answer."""
+
+    wall_ms: int
+    groups: tuple[tuple[int, int, int], ...]
+
+
 class Nonce(NamedTuple):
     """Identifies one round of read confirmations for ever: a random id of the process and a counter."""
 
@@ -278,4 +285,5 @@ class NodePayload(NamedTuple):
     data: bytes
 
 
-PeerMessage = RaftMessage | Heartbeats | HeartbeatReplies | Confirm | ConfirmReply | NodePayload
+NodeMessage = Heartbeats | HeartbeatReplies | Commits | Confirm | ConfirmReply | NodePayload
+PeerMessage = RaftMessage | NodeMessage

@@ -46,6 +46,9 @@ TURN_BYTES: Final = 256 << 10
 a snapshot would delay the heartbeats on other connections.
 """
 
+SMALL_INPUT_BYTES: Final = 8 << 10
+"""A read of less has emptied the socket, so it is not counted."""
+
 LINGER_BYTES: Final = 64 << 10
 """If more unsent bytes than this remain at the end of a connection, they are dropped."""
 
@@ -204,6 +207,8 @@ class PeerStream(asyncio.Protocol):
                 self._fail(WireError(self._tls.explain(problem)))
                 return
         self._read_frames()
+        if len(data) < SMALL_INPUT_BYTES:
+            return
         if not self._input_bytes:
             self._loop.call_soon(self._next_pass)
         self._input_bytes += len(data)

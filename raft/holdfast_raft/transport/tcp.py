@@ -125,7 +125,11 @@ class TcpTransport:
         link = self._links.get(peer)
         if link is None or not link.is_open:
             return False
-        encoded = self._encode(message)
+        last, encoded = self._last_encoded
+        if message is not last:  # the same object often goes to several peers in a row
+            encoded = encode(message)
+            assert len(encoded) <= MESSAGE_BYTES_MAX, f"a message has {len(encoded)} bytes"
+            self._last_encoded = (message, encoded)
         lane = link.bulk if bulk else link.control
         if not lane.stage(encoded):
             link.is_open = False
@@ -145,15 +149,6 @@ class TcpTransport:
     def queued_bytes(self, peer: int) -> int:
         link = self._links.get(peer)
         return 0 if link is None else link.bulk.queued_bytes
-
-    def _encode(self, message: PeerMessage) -> bytes:
-        """Encodes a message, only once if the same object goes to several peers in a row."""
-        last, encoded = self._last_encoded
-        if message is not last:
-            encoded = encode(message)
-            assert len(encoded) <= MESSAGE_BYTES_MAX, f"a message has {len(encoded)} bytes"
-            self._last_encoded = (message, encoded)
-        return encoded
 
     # --- for the node -------------------------------------------------------------------------------
 

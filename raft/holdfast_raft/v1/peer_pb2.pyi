@@ -899,12 +899,17 @@ class Heartbeats(_message.Message):
     TERMS_FIELD_NUMBER: _builtins.int
     COMMIT_INDEXES_FIELD_NUMBER: _builtins.int
     QUORUM_AGES_MS_FIELD_NUMBER: _builtins.int
+    ONLY_COMMITS_FIELD_NUMBER: _builtins.int
     sent_at_ns: _builtins.int
     """The sender's monotonic clock in ns. The reply returns it."""
     echo_ns: _builtins.int
     """The last HeartbeatReplies.sent_at_ns from this peer. 0: none."""
     wall_ms: _builtins.int
     """The sender's wall clock, in ms since 1970."""
+    only_commits: _builtins.bool
+    """Only the commit indexes are news, and no reply is needed. The times in ns are 0, so an earlier release
+    takes the message as a heartbeat that proves nothing.
+    """
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Each list has one value for each group that the sender leads and the receiver has a replica of. Columns
@@ -933,10 +938,11 @@ class Heartbeats(_message.Message):
         terms: _abc.Iterable[_builtins.int] | None = ...,
         commit_indexes: _abc.Iterable[_builtins.int] | None = ...,
         quorum_ages_ms: _abc.Iterable[_builtins.int] | None = ...,
+        only_commits: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_indexes", b"commit_indexes", "echo_ns", b"echo_ns", "groups", b"groups", "quorum_ages_ms", b"quorum_ages_ms", "sent_at_ns", b"sent_at_ns", "terms", b"terms", "wall_ms", b"wall_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_indexes", b"commit_indexes", "echo_ns", b"echo_ns", "groups", b"groups", "only_commits", b"only_commits", "quorum_ages_ms", b"quorum_ages_ms", "sent_at_ns", b"sent_at_ns", "terms", b"terms", "wall_ms", b"wall_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,7 +15,7 @@ Invariants:
 - The file is a hint. Slots that are missing, damaged or from another WAL are ignored, and a failed write does
   not stop the node.
 
-Durability: a slot is written to the page cache immediately, so it survives kill -9. The file is
+Durability: a slot is in the page cache at the end of its turn, so it survives kill -9. The file is
 synced about once a second while it changes, so a power loss can lose the last second. During a sync (some ms)
 new values wait in memory, because a write would block the loop. A lost value means only that the node serves
 an older state until it hears from a leader, and it reports that state's age.
@@ -68,10 +68,11 @@ class CommittedIndexes:
         self._slots: dict[int, int] = {}  # group -> offset
         self._free: list[int] = []
         self._end = _SLOT_BYTES
-        self._notes: dict[int, CommittedEntry] = {}
+        self._notes: dict[int, tuple[int, int, int]] = {}
         self._unsynced = False
         self._syncing = False
-        self._waiting: set[int] = set()  # groups to write when the sync has finished
+        self.unwritten: set[int] = set()  # groups
+        self._image = bytearray(data)  # of the file
         for offset in range(_SLOT_BYTES, len(data) - _USED_BYTES + 1, _SLOT_BYTES):
             self._read_slot(offset, data)
 
@@ -82,7 +83,7 @@ class CommittedIndexes:
         self._end = offset + _SLOT_BYTES
         if group and group not in self._slots and crc == crc32(fields, self._seed):
             self._slots[group] = offset
-            self._notes[group] = CommittedEntry(index, term, complete_at_ms)
+            self._notes[group] = index, term, complete_at_ms
         else:
             self._free.append(offset)
 
@@ -113,26 +114,36 @@ class CommittedIndexes:
 
     def get(self, group: int) -> CommittedEntry | None:
         """The latest entry stored for the group. After `open`, the one of the last process."""
-        return self._notes.get(group)
+        return CommittedEntry(*self._notes[group]) if group in self._notes else None
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
-        """Stores an entry that is applied and durable here. On the path of every write."""
-        self._notes[group] = CommittedEntry(index, term, complete_at_ms)
-        if self._syncing:
-            self._waiting.add(group)
-        elif self._file is not None:
-            self._write(self._file, group)
+        """Keeps an entry that is applied and durable here for the next `write`."""
+        self._notes[group] = index, term, complete_at_ms
+        self.unwritten.add(group)
 
-    def _write(self, file: File, group: int) -> None:
-        offset = self._slots.get(group)
-        if offset is None:
-            offset = self._slots[group] = self._new_slot()
-        fields = _SLOT.pack(group, *self._notes[group])
+    def write(self) -> None:
+        """Writes the recorded entries of all groups in one call. Call it at the end of each turn."""
+        if self._syncing:
+            return
+        groups, self.unwritten = self.unwritten & self._notes.keys(), set()
+        if self._file is None or not groups:
+            return
+        image, offsets = self._image, [self._offset_of(group) for group in groups]
+        image += bytes(max(0, self._end - len(image)))
+        for group, offset in zip(groups, offsets, strict=True):
+            fields = _SLOT.pack(group, *self._notes[group])
+            image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
+        first = min(offsets)
         try:
-            file.write_at(offset, (fields, _CRC.pack(crc32(fields, self._seed))))
-        except OSError as problem:  # on a full disk the older value remains, and is still true
-            logger.debug("group %d: the committed index was not noted: %s", group, problem)
+            self._file.write_at(first, (bytes(image[first : max(offsets) + _USED_BYTES]),))
+        except OSError as problem:  # on a full disk the older values remain, and are still true
+            logger.debug("the committed indexes were not noted: %s", problem)
         self._unsynced = True
+
+    def _offset_of(self, group: int) -> int:
+        if group not in self._slots:
+            self._slots[group] = self._new_slot()
+        return self._slots[group]
 
     def _new_slot(self) -> int:
         if self._free:
@@ -150,6 +161,7 @@ class CommittedIndexes:
 
     def save(self, on_file_thread: RunJob) -> None:
         """Syncs the file if it has changed. Call it once a second."""
+        self.write()
         if self._file is not None and self._unsynced and not self._syncing:
             self._unsynced = False
             self._syncing = True
@@ -158,13 +170,10 @@ class CommittedIndexes:
     def _synced(self, error: BaseException | None) -> None:
         """After a failed sync the file is unreliable, so it is not used any more."""
         self._syncing = False
-        waiting, self._waiting = self._waiting, set()
         if error is not None:
             logger.warning("the committed indexes are not stored for the next start any more: %s", error)
             self.close()
-        if self._file is not None:
-            for group in waiting & self._notes.keys():
-                self._write(self._file, group)
+        self.write()
 
     def close(self) -> None:
         """Closes the file. No job may be running."""

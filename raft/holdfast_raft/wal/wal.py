@@ -296,7 +296,7 @@ class Wal:
     @property
     def disk_full(self) -> bool:
         """The disk has no room for a spare segment. Append no more entries; votes still fit."""
-        return bool(self.shortage)
+        return bool(self._lacks_room or self.files.shortage)
 
     @property
     def shortage(self) -> str:

@@ -78,8 +78,7 @@ class Recall:
 
     def applied(self, journal: Journal, applied_index: int) -> None:
         """Notes the last entry that is applied and durable. Called for every write."""
-        index = journal.durable_index
-        index = min(index, applied_index)
+        index = min(journal.durable_index, applied_index)
         if index > self._noted and index >= self._notes_from:
             self._note(journal, index)
 

@@ -27,6 +27,7 @@ class Barriers:
         self, group: GroupView, node: GroupContext, rounds: BarrierRounds, replication: Replication
     ) -> None:
         self.id = group.id
+        self.others = group.others
         self.requests = IndexRequests()
         self._group = group
         self._node = node
@@ -43,7 +44,7 @@ class Barriers:
             answer(done, Stopped(group.stopped))
         elif group.is_leader and group.engine.is_leader:  # the engine is the first to know of a new leader
             self._rounds.join(self, deadline, lambda point: self._confirmed(point, deadline, done))
-            self._node.mark(group)
+            self._node.need_turn()
         elif group.leader == self._node.me:  # it was elected and does not serve yet
             self.requests.hold(Waiting(deadline, done))
             self._node.mark(group)
@@ -51,7 +52,7 @@ class Barriers:
             self._ask_leader(deadline, done)
 
     def _confirmed(self, point: int | RaftError, deadline: float, done: Done) -> None:
-        if isinstance(point, RaftError) or self._group.applied_index >= point:
+        if isinstance(point, RaftError) or self._group.engine.applied_index >= point:
             answer(done, point)
         else:
             self._group.wait_applied(point, deadline, lambda error: done(point if error is None else error))
@@ -61,6 +62,7 @@ class Barriers:
         request = self._node.next_request()
         if leader is not None and self._group.send(leader, IndexRequest(request)):
             self.requests.ask(request, Waiting(deadline, done))
+            self._node.need_turn()
         else:
             answer(done, NotLeader(None))
 
@@ -103,10 +105,7 @@ class Barriers:
             return Stopped(group.stopped)
         if group.leadership is None or not group.is_leader:
             return NotLeader(group.leader)
-        return group.term, group.commit_index
-
-    def others(self) -> tuple[int, ...]:
-        return self._group.others()
+        return group.engine.term, group.engine.commit_index
 
     def confirmed(self, sent_at: float) -> None:
         if self._group.leadership is not None:

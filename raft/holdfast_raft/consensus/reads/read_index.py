@@ -59,7 +59,8 @@ class _RunningRound:
     """One group's part of a round that is under way."""
 
     __slots__ = (
-        "commit_index", "counters", "member", "needed", "not_asked", "reads", "started_at", "term", "voters",
+        "commit_index", "counters", "member", "needed", "not_asked", "others", "reads", "started_at", "term",
+        "voters",
     )  # fmt: skip
 
     def __init__(
@@ -73,7 +74,8 @@ class _RunningRound:
         self.commit_index = commit_index
         self.reads = reads
         self.voters: set[int] = set()
-        self.needed = (len(member.others()) + 1) // 2  # besides ourselves
+        self.others = member.others()
+        self.needed = (len(self.others) + 1) // 2  # besides ourselves
         self.not_asked: list[int] = []  # peers that are not asked yet
 
 
@@ -117,6 +119,7 @@ class BarrierRounds:
         self._counter += 1
         self.started += 1
         by_peer: dict[int, list[tuple[int, int]]] = {}
+        ranked: dict[tuple[int, ...], list[int]] = {}  # most groups have the same members
         for group, (member, reads) in waiting.items():
             point = member.barrier_point()
             if isinstance(point, RaftError):
@@ -128,7 +131,10 @@ class BarrierRounds:
                 member.confirmed(now)
                 continue
             self._running[group] = running
-            others = sorted(member.others(), key=lambda p: (not is_connected(p), p not in self._fast_peers))
+            if (others := ranked.get(running.others)) is None:
+                others = ranked[running.others] = sorted(
+                    running.others, key=lambda p: (not is_connected(p), p not in self._fast_peers)
+                )
             running.not_asked = others[running.needed :]
             if running.not_asked:
                 self.next_late_at = min(self.next_late_at, now + LATE_AFTER)
@@ -164,7 +170,7 @@ class BarrierRounds:
             return
         for group in reply.confirmed:
             running = self._running.get(group)
-            if running is None or counter not in running.counters or peer not in running.member.others():
+            if running is None or counter not in running.counters or peer not in running.others:
                 continue
             running.voters.add(peer)
             if len(running.voters) >= running.needed:

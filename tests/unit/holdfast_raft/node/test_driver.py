@@ -153,15 +153,10 @@ def test_a_group_marked_after_it_ran_runs_again_in_the_next_turn() -> None:
     assert (node.turns, node.loop.asked) == (2, [])
 
 
-@pytest.mark.parametrize("by", ["the group's entry", "who waits for it"])
-def test_a_group_marked_by_the_end_of_a_sync_needs_no_second_turn(by: str) -> None:
+def test_a_group_marked_by_the_end_of_a_sync_needs_no_second_turn() -> None:
     """The end of a sync runs a turn itself. With another one after each, half of all turns would be empty."""
     node = Node()
-    journal = node.group.journal
-    if by == "the group's entry":
-        journal.add(BASE_COMMAND, 2, 1)
-    else:
-        node.driver.when_durable(node.driver._wal.set_hard_state(2, 1, None), node.mark)
+    node.driver.when_durable(node.driver._wal.set_hard_state(2, 1, None), node.mark)
     node.driver.turn()
     node.loop.asked.clear()
     node.turns = 0
@@ -169,6 +164,19 @@ def test_a_group_marked_by_the_end_of_a_sync_needs_no_second_turn(by: str) -> No
     node.loop.end_sync()
 
     assert (node.turns, node.loop.asked) == (1, [])
+
+
+def test_a_group_learns_of_a_sync_that_ends_before_its_turn() -> None:
+    """Its entry was appended after the groups had run. The next sync may never come."""
+    node = Node()
+    journal = node.group.journal
+    journal.add(BASE_COMMAND, 2, 1)
+    node.driver.turn()
+    node.driver.mark_log(node.group)
+
+    node.loop.end_sync()
+
+    assert (journal.durable_index, node.turns) == (2, 0)
 
 
 def test_the_clock_of_a_disconnected_peer_is_not_reported() -> None:

@@ -58,6 +58,7 @@ NODE_MESSAGES = {
     m.RaftMessage: st.builds(m.RaftMessage, U64, U64, st.one_of(*BODIES.values())),
     m.Heartbeats: st.builds(m.Heartbeats, U64, U64, U64, st.lists(BEAT, max_size=3).map(tuple)),
     m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS),
+    m.Commits: st.builds(m.Commits, U64, st.lists(st.tuples(U64, U64, U64), max_size=3).map(tuple)),
     m.Confirm: st.builds(m.Confirm, NONCE, PAIRS),
     m.ConfirmReply: st.builds(m.ConfirmReply, NONCE, NUMBERS, PAIRS),
     m.NodePayload: st.builds(m.NodePayload, DATA),
