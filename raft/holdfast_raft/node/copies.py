@@ -107,7 +107,7 @@ class Copies:
 
     def turn(self) -> None:
         self._sender.turn()
-        for copy in list(self.table.values()):
+        for copy in list(self.table.values()) if self.table else ():
             copy.turn()
 
     def synced(self, durable_lsn: int) -> None:

@@ -87,7 +87,7 @@ class CopySender:
 
     def turn(self) -> None:
         """Answers the requests that can be answered now."""
-        for (peer, _), copy in list(self._served.items()):
+        for (peer, _), copy in list(self._served.items()) if self._served else ():
             if copy.request is not None:
                 self._reply(peer, copy, copy.request, is_new=False)
 

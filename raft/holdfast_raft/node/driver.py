@@ -380,7 +380,8 @@ class Driver:
             heapq.heappop(timers)[2]()
         if now >= self._next_tick:
             self._tick(now)
-        self._run_groups()
+        if self._marked or self._log_marked:
+            self._run_groups()
         self._copies.turn()
         for peer, confirm in self.barriers.requests(now, self._transport.is_connected):
             self.post(peer, confirm, 0)

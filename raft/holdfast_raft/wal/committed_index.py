@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import logging
 import struct
+import sys
 from collections.abc import Container
 from typing import NamedTuple
 from zlib import crc32
@@ -125,36 +126,34 @@ class CommittedIndexes:
         """Writes the recorded entries of all groups in one call. Call it at the end of each turn."""
         if self._syncing:
             return
-        groups, self.unwritten = self.unwritten & self._notes.keys(), set()
+        groups, self.unwritten = self.unwritten, set()
         if self._file is None or not groups:
             return
-        image, offsets = self._image, [self._offset_of(group) for group in groups]
-        image += bytes(max(0, self._end - len(image)))
-        for group, offset in zip(groups, offsets, strict=True):
+        image, first, last = self._image, sys.maxsize, 0
+        for group in groups:
+            offset = self._slots.get(group) or self._new_slot(group)
             fields = _SLOT.pack(group, *self._notes[group])
             image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
-        first = min(offsets)
+            first, last = min(first, offset), max(last, offset)
         try:
-            self._file.write_at(first, (bytes(image[first : max(offsets) + _USED_BYTES]),))
+            self._file.write_at(first, (bytes(image[first : last + _USED_BYTES]),))
         except OSError as problem:  # on a full disk the older values remain, and are still true
             logger.debug("the committed indexes were not noted: %s", problem)
         self._unsynced = True
 
-    def _offset_of(self, group: int) -> int:
-        if group not in self._slots:
-            self._slots[group] = self._new_slot()
+    def _new_slot(self, group: int) -> int:
+        if not self._free:
+            self._free.append(self._end)
+            self._end += _SLOT_BYTES
+            self._image += bytes(max(0, self._end - len(self._image)))
+        self._slots[group] = self._free.pop()
         return self._slots[group]
-
-    def _new_slot(self) -> int:
-        if self._free:
-            return self._free.pop()
-        self._end += _SLOT_BYTES
-        return self._end - _SLOT_BYTES
 
     def keep_only(self, groups: Container[int]) -> None:
         """Removes all other groups and reuses their slots."""
         for group in [group for group in self._notes if group not in groups]:
             del self._notes[group]
+            self.unwritten.discard(group)
             offset = self._slots.pop(group, None)
             if offset is not None:
                 self._free.append(offset)

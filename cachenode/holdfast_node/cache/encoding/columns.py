@@ -6,7 +6,7 @@ Each check covers a whole column in one call, so a row costs a fraction of a mes
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
@@ -24,6 +24,8 @@ from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
 
 # Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
 _SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
+_new = tuple.__new__
+_BEFORE_MANY = tuple(Op(0, PUT_MANY, b""))[4:-1]
 
 
 def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
@@ -56,13 +58,13 @@ def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units
         raise DecodeError("put_many", f"needs {len(places)} rows in every column, one for each key")
     checked_value("put_many.values", max(values, key=len))
     for field, numbers in (("sequences", sequences), ("not_after_ms", not_afters)):
-        if not min(numbers) or max(numbers) > INT64_MAX:
+        if 0 in numbers or (latest := max(numbers)) > INT64_MAX:
             raise DecodeError(f"put_many.{field}", "must be at least 1 and below 2^63")
-    for ttl_ms in dict.fromkeys(ttls):
+    for ttl_ms in ttls and dict.fromkeys(ttls):
         checked_ttl("put_many.ttl_ms", ttl_ms)
     checks = list(map(zlib.crc32, values, map(zlib.crc32, places)))
-    many = Columns(places, sequences, not_afters, checks, values, ttls)
-    return Op(sequence, PUT_MANY, b"", max(not_afters), many=many)
+    many = _new(Columns, (places, sequences, not_afters, checks, values, ttls))
+    return _new(Op, (sequence, PUT_MANY, b"", latest, *_BEFORE_MANY, many))
 
 
 def _places(
@@ -85,7 +87,7 @@ def _varint_bytes(number: int) -> int:
 
 
 def decode_plain_puts(
-    messages: Iterable[pb.Operation], operations: Sequence[bytes], units: Units | None
+    run: Sequence[pb.Operation], operations: Sequence[bytes], units: Units | None
 ) -> Columns | None:
     """Decodes a run that consists of plain puts; None: the operations must be decoded one by one.
 
@@ -93,7 +95,6 @@ def decode_plain_puts(
     that: these fields alone account for all bytes, so there is no other field in any operation, known or
     unknown.
     """
-    run = list(messages)  # a protobuf container creates new objects in each iteration
     if len(run) < 2:  # columns would cost more than they save
         return None
     sequences, keys = [m.sequence for m in run], [m.key for m in run]

@@ -15,11 +15,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast.units import HASH_BYTES, Units
-from holdfast.v1 import types_pb2
+from holdfast.v1 import cache_pb2, types_pb2
 
 from holdfast_node import feature_levels, limits
 from holdfast_node.cache.encoding.bounds import (
@@ -107,6 +108,11 @@ class Entry(NamedTuple):
     restored: RestoredKeys | None = None
 
 
+# Batches are built by position. The constructors fill all defaults, at twice the cost.
+_new = tuple.__new__
+_AFTER_UNITS = tuple(Entry(BATCH, 0))[4:]
+
+
 # ---- entries -----------------------------------------------------------------------------------------
 
 
@@ -118,11 +124,13 @@ def encode_batch(
     add = batch.runs.add
     version = VERSION if units is None else PLACED_VERSION
     for session, answered_below, operations, author in runs:
-        run = add(session=session, answered_below=answered_below, operations=operations)
+        run = add()
+        run.session, run.answered_below = session, answered_below
+        run.operations.extend(operations)
         if author:
             run.author, version = author, AUTHORED_VERSION
     if units is not None:
-        batch.units.CopyFrom(units_message(units))
+        batch.units.parts, batch.units.separator = units.parts, units.separator
     return (
         _CONTAINER.pack(BATCH, COLUMNS_VERSION if has_columns else version, stamp_ms)
         + batch.SerializeToString()
@@ -244,9 +252,14 @@ def units_message(units: Units) -> types_pb2.Units:
 
 def units_of(message: types_pb2.Units) -> Units:
     """Converts units from their stored form. Raises ValueError."""
-    if len(message.separator) != 1:
-        raise ValueError(f"a unit's separator must be one byte, not {message.separator!r}")
-    return Units(message.parts, message.separator, hashed=True)
+    return _units(message.parts, message.separator)
+
+
+@lru_cache(maxsize=256)
+def _units(parts: int, separator: bytes) -> Units:
+    if len(separator) != 1:
+        raise ValueError(f"a unit's separator must be one byte, not {separator!r}")
+    return Units(parts, separator, hashed=True)
 
 
 def decode_entry(data: bytes) -> Entry:
@@ -266,21 +279,15 @@ def decode_entry(data: bytes) -> Entry:
         raise UnknownEntryError(f"an entry of kind {kind} cannot be read: {problem}") from problem
 
 
-def _batch(stamp_ms: int, payload: bytes) -> Entry:
-    runs = [
-        Run(run.session, run.answered_below, run.operations) for run in stored.Batch.FromString(payload).runs
-    ]
-    return Entry(BATCH, stamp_ms, runs=runs)
-
-
-def _placed_batch(stamp_ms: int, payload: bytes) -> Entry:
-    return _batch(stamp_ms, payload)._replace(units=units_of(stored.Batch.FromString(payload).units))
-
-
-def _authored_batch(stamp_ms: int, payload: bytes) -> Entry:
+def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
     batch = stored.Batch.FromString(payload)
-    runs = [Run(run.session, run.answered_below, run.operations, run.author) for run in batch.runs]
-    return Entry(BATCH, stamp_ms, runs, units_of(batch.units) if batch.HasField("units") else None)
+    has_authors = version >= AUTHORED_VERSION
+    runs = [
+        _new(Run, (run.session, run.answered_below, run.operations[:], run.author if has_authors else ""))
+        for run in batch.runs[:]  # protobuf's lists are slow to iterate
+    ]
+    is_placed = version == PLACED_VERSION or (has_authors and batch.HasField("units"))
+    return _new(Entry, (BATCH, stamp_ms, runs, units_of(batch.units) if is_placed else None, *_AFTER_UNITS))
 
 
 def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:
@@ -331,8 +338,8 @@ def _plan_of(plan: int) -> int:
 
 # By kind and version.
 _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
-    (BATCH, VERSION): _batch,
-    (BATCH, PLACED_VERSION): _placed_batch,
+    (BATCH, VERSION): partial(_batch, VERSION),
+    (BATCH, PLACED_VERSION): partial(_batch, PLACED_VERSION),
     (TOUCH_SAMPLES, VERSION): _touch_samples,
     (EXPIRE, VERSION): _expire,
     (EVICT, VERSION): _evict,
@@ -341,9 +348,9 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (ABORT, VERSION): _abort,
     (UNSEAL, VERSION): _unseal,
     (RAISE_LEVEL, VERSION): _raise_level,
-    (BATCH, AUTHORED_VERSION): _authored_batch,
+    (BATCH, AUTHORED_VERSION): partial(_batch, AUTHORED_VERSION),
     (RESTORE_KEYS, VERSION): _restore_keys,
-    (BATCH, COLUMNS_VERSION): _authored_batch,
+    (BATCH, COLUMNS_VERSION): partial(_batch, COLUMNS_VERSION),
 }
 
 
@@ -358,8 +365,8 @@ def decode_writes(
     if readable is None:
         return [_writes(decode_each(run.operations, units)) for run in runs]
     return [
-        _writes(decode_operations(r.operations, run.operations, units))
-        for r, run in zip(readable, runs, strict=True)
+        _writes(decode_operations(messages, run.operations, units))
+        for messages, run in zip(readable, runs, strict=True)
     ]
 
 
@@ -371,16 +378,16 @@ def read_writes(
     if readable is None:
         return [*decode_writes(entry, runs, units)]
     return [
-        (decode_plain_puts(r.operations, run.operations, units) if run.session else None)
-        or _writes(decode_operations(r.operations, run.operations, units))
-        for r, run in zip(readable, runs, strict=True)
+        (decode_plain_puts(messages, run.operations, units) if run.session else None)
+        or _writes(decode_operations(messages, run.operations, units))
+        for messages, run in zip(readable, runs, strict=True)
     ]
 
 
-def _readable(entry: bytes) -> Sequence[stored.ReadableRun] | None:
-    """The runs of the batch with their operations parsed as messages; None: one of them is damaged."""
+def _readable(entry: bytes) -> list[list[cache_pb2.Operation]] | None:
+    """The operations of each run of the batch, parsed as messages; None: one of them is damaged."""
     try:
-        return stored.ReadableBatch.FromString(entry[_CONTAINER.size :]).runs
+        return [run.operations[:] for run in stored.ReadableBatch.FromString(entry[_CONTAINER.size :]).runs[:]]
     except WireError:
         return None
 
