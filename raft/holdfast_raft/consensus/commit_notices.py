@@ -38,9 +38,9 @@ class CommitNotices:
         return _NEVER
 
     def announce_later(self, group: int, announce: Announce) -> None:
-        """The group's commit index has risen."""
-        if group not in self._waiting:
-            self._waiting[group] = self._clock.monotonic() + COMMIT_DELAY, announce
+        """A follower lacks something. Each call starts the delay again."""
+        self._waiting.pop(group, None)
+        self._waiting[group] = self._clock.monotonic() + COMMIT_DELAY, announce
 
     def cancel(self, group: int) -> None:
         """All followers have the group's commit index."""

@@ -382,13 +382,14 @@ class Group:
         self.snapshots.step(self._replication.is_receiving)
 
     def _lead(self, leadership: Leadership) -> None:
-        if self.engine.commit(leadership.committed_index(self.journal.durable_index)):
-            self._replication.commit_rose()
+        has_committed = self.engine.commit(leadership.committed_index(self.journal.durable_index))
+        if has_committed:
+            leadership.committed(self.engine.commit_index)
             if 0 < self._notify_index <= self.commit_index:
                 self._notify_index = 0
                 self._replication.send_commit_to_all()
                 self._node.flush()
-        self._replication.send(leadership)
+        self._replication.send(leadership, has_committed=has_committed)
         if self._transfer.under_way:
             self._transfer.advance()
 

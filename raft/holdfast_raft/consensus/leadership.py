@@ -22,10 +22,25 @@ class Leadership:
         self.followers = {node: Progress(next_index, now) for node in others}
         self._round_confirmed_at = float("-inf")
         self._majority_of_others = (len(self.followers) + 1) // 2
+        self._rank(0)
 
     def committed_index(self, own_durable_index: int) -> int:
         """The highest index that is durable on a majority. The leader counts with its own durable index."""
         return committed_index([own_durable_index, *map(_MATCH, self.followers.values())])
+
+    def committed(self, index: int) -> None:
+        """The commit index has risen. Followers that were needed for it are no spares."""
+        for progress in self.followers.values():
+            if progress.match < index and not progress.is_spare:
+                self._rank(index)
+                return
+
+    def _rank(self, index: int) -> None:
+        ranked = sorted(
+            self.followers.values(), key=lambda progress: (progress.match < index, progress.is_spare)
+        )
+        for place, progress in enumerate(ranked):
+            progress.is_spare = place >= self._majority_of_others
 
     def confirmed_at(self, now: float) -> float:
         """When the leader sent its latest message that a majority confirmed. For a group of one: now."""

@@ -49,7 +49,9 @@ class Progress:
         "bulk_until",
         "commit_sent",
         "confirmed_at",
+        "fed_at",
         "heard_at",
+        "is_spare",
         "match",
         "next",
         "phase",
@@ -64,6 +66,8 @@ class Progress:
         self.heard_at = now  # last reply in this term: check-quorum
         self.confirmed_at = float("-inf")  # when the leader sent the last message that it confirmed
         self.bulk_until = 0  # appends up to here took the bulk lane; until they match, later ones must too
+        self.is_spare = False  # the majority is complete without it
+        self.fed_at = float("-inf")  # when it was last given entries
         self.commit_sent = 0  # the last commit index sent to it
         self._in_flight: deque[tuple[int, int]] = deque()  # (last index, bytes)
         self._in_flight_bytes = 0

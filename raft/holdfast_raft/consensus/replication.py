@@ -28,6 +28,8 @@ logger = logging.getLogger(__name__)
 APPEND_BYTES_MAX = 1024 * 1024
 BULK_QUEUED_MAX = 16 * 1024 * 1024
 """For all groups together, on the bulk lane to one peer. The transport ends a connection at 64 MiB."""
+SPARE_EVERY = 0.005
+"""Seconds. A follower that the majority does not need gets the entries of a busy group this often."""
 _PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # an enum is slow to look into
 
 
@@ -55,21 +57,32 @@ class Replication:
 
     # ---- leader: entries and commit index ------------------------------------------------------------
 
-    def send(self, leadership: Leadership) -> None:
-        """Sends every follower what it may receive now."""
-        group = self._group
-        last_index, commit_index, all_know = group.journal.last_index, group.engine.commit_index, True
+    def send(self, leadership: Leadership, *, has_committed: bool) -> None:
+        """Sends every follower what it may receive now. What has to wait follows when the group pauses."""
+        group, now = self._group, self._node.clock.monotonic()
+        last_index, commit_index = group.journal.last_index, group.engine.commit_index
+        is_current = True
         for peer, progress in leadership.followers.items():
-            if (progress.next <= last_index or progress.phase is not _REPLICATE) and self._is_connected(peer):
+            if progress.phase is not _REPLICATE:
                 self._feed(peer, progress)
+            elif progress.next <= last_index:
+                if progress.is_spare and now < progress.fed_at + SPARE_EVERY:
+                    is_current = False
+                else:
+                    progress.fed_at = now
+                    self._feed(peer, progress)
             if progress.commit_sent < commit_index:
-                all_know = False
-        self._append = None
-        if all_know:
+                is_current = False
+        is_busy, self._append = has_committed or self._append is not None, None
+        if is_current:
             self._node.commits.cancel(group.id)
+        elif is_busy:
+            self._node.commits.announce_later(group.id, self.send_commit_to_all)
 
     def _feed(self, peer: int, progress: Progress) -> None:
         journal = self._group.journal
+        if not self._is_connected(peer):
+            return
         if progress.phase is _SNAPSHOT:
             self._feed_snapshot(peer, progress)
             return
@@ -108,10 +121,6 @@ class Replication:
         body = Append(first - 1, journal.term_at(first - 1) or 0, engine.commit_index, tuple(entries))
         return _Prepared(RaftMessage(group.id, engine.term, body), first, first + len(entries) - 1, size)
 
-    def commit_rose(self) -> None:
-        """Followers receive the new commit index with the next append, or a little later without one."""
-        self._node.commits.announce_later(self._group.id, self.send_commit_to_all)
-
     def send_commit_to_all(self) -> None:
         """Sends the commit index to the followers that no append has brought it to."""
         leadership = self._group.leadership
@@ -128,6 +137,9 @@ class Replication:
     def _tell_commit(self, peer: int, progress: Progress) -> None:
         """Not while entries are on the bulk lane: the index would overtake them, and have no effect."""
         engine = self._group.engine
+        if progress.is_spare and progress.phase is _REPLICATE:
+            self._feed(peer, progress)
+            self._append = None
         is_ready = progress.phase is _REPLICATE and progress.match >= progress.bulk_until
         if is_ready and progress.commit_sent < engine.commit_index:
             progress.commit_sent = engine.commit_index

@@ -387,7 +387,9 @@ def read_writes(
 def _readable(entry: bytes) -> list[list[cache_pb2.Operation]] | None:
     """The operations of each run of the batch, parsed as messages; None: one of them is damaged."""
     try:
-        return [run.operations[:] for run in stored.ReadableBatch.FromString(entry[_CONTAINER.size :]).runs[:]]
+        return [
+            run.operations[:] for run in stored.ReadableBatch.FromString(entry[_CONTAINER.size :]).runs[:]
+        ]
     except WireError:
         return None
 
