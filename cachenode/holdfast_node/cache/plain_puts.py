@@ -28,14 +28,15 @@ from holdfast_node.limits import (
     REPEAT_TABLE_BYTES_MAX,
 )
 
-_pack = HEADER.pack
+_pack, _new = HEADER.pack, tuple.__new__
+_BEFORE_MANY = tuple(OpResult())[:-1]
 _RAISED = tuple(min(recency + 1, RECENCY_MAX) for recency in range(256))
 
 
 def as_one(results: Sequence[OpResult]) -> OpResult:
     """The result of a PutMany, from those of its rows."""
-    if isinstance(results, Successes):
-        return OpResult(many=ManyResults(results.revisions))
+    if type(results) is Successes:
+        return _new(OpResult, (*_BEFORE_MANY, _new(ManyResults, (results.revisions, (), (), ()))))
     revisions = [0 if result.error else result.revision for result in results]
     return OpResult(many=ManyResults(revisions, errors=tuple(result for result in results if result.error)))
 

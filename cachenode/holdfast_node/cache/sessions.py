@@ -292,8 +292,6 @@ class Sessions:
 
     def _drop(self, session: Session, sequences: Sequence[int]) -> None:
         """Drops existing records together: every write is dropped once, so the cost counts."""
-        if not sequences:
-            return
         dropped = map(session.writable().pop, sequences)
         if session.values:
             held = sum([value_bytes(applied[3]) for applied in dropped])
@@ -310,7 +308,8 @@ class Sessions:
             gone = list(filter(applied.__contains__, range(session.mark, mark)))
         else:
             gone = [sequence for sequence in applied if sequence < mark]
-        self._drop(session, gone)
+        if gone:
+            self._drop(session, gone)
         session.mark = mark
 
     def _drop_late(self, session: Session, stamp_ms: int) -> None:
@@ -320,4 +319,5 @@ class Sessions:
             if applied[1] >= stamp_ms:
                 break
             gone.append(sequence)
-        self._drop(session, gone)
+        if gone:
+            self._drop(session, gone)

@@ -297,8 +297,10 @@ class State:
         if run.session:
             # An operation with a later not_after is refused, so it must not prolong the session.
             latest = stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX
-            until = max((op.not_after for op in ops if isinstance(op, Op)), default=0)
+            until = max([op.not_after for op in ops if isinstance(op, Op)] or [0])
             session = self._sessions.open(run.session, run.answered_below, min(until, latest), stamp_ms)
+            if len(ops) == 1 and isinstance(ops[0], Op) and ops[0].many is not None:
+                return [self._apply_once(ops[0], session)]
             return overwrites(self._space, self._sessions, session, ops, self._apply_once)
         return [self._apply_operation(op) for op in ops]
 

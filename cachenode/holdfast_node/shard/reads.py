@@ -213,7 +213,7 @@ class Reads:
         batch = [read for read in batch if not read.settled]
         if batch:
             self.rounds += 1
-            deadline = max(read.deadline for read in batch)
+            deadline = max([read.deadline for read in batch])
             self._group.barrier(deadline, lambda outcome: self._confirmed(batch, deadline, outcome))
 
     def close(self, why: HoldfastError) -> None:

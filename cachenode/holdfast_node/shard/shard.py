@@ -256,7 +256,7 @@ class Shard:
         ready: called instead of `done` when the values can be taken, see `Read.take`.
         """
         self._count(ops, self.hot_reads)
-        self._reads.read(Level(level), bound_ms, or_linearizable, ops, token, deadline, done, after, ready)
+        self._reads.read(level, bound_ms, or_linearizable, ops, token, deadline, done, after, ready)
 
     def prove(self, done: Callable[[HoldfastError | None], None]) -> None:
         """See watcher.Source.prove. Works as a linearizable read without operations."""

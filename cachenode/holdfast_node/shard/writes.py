@@ -98,7 +98,7 @@ class Write:
         # The number of keys that applying it may touch. Most frames have single-key operations only, and then
         # this is their count: it saves a call of `weight` for each operation.
         kinds = {op[1] for op in ops}
-        self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(op.weight() for op in ops)
+        self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(map(Op.weight, ops))
         # The feature level that its entries need.
         self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
         self.proposed = 0  # how many operations
@@ -271,14 +271,15 @@ class Writes:
         parts = entry.parts
         if not parts:
             return
-        for part in parts:
-            part.write.entries_under_way += 1
+        deadline, has_columns = 0.0, False
+        for write, _, _ in parts:
+            write.entries_under_way += 1
+            deadline = max(deadline, write.deadline)
+            has_columns |= write.level == COLUMNS_LEVEL
         self.entries += 1
         number = self.entries
         self._proposed_at[number] = self._clock.monotonic()
-        deadline = max(part.write.deadline for part in parts)
         stamp_ms = self._next_stamp_ms()
-        has_columns = any(part.write.level == COLUMNS_LEVEL for part in parts)
         data = encode_batch(stamp_ms, entry.runs, self._entry.units, has_columns=has_columns)
         self._group.propose(
             data, entry.context, deadline, lambda outcome: self._proposed(number, parts, outcome)
