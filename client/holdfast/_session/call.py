@@ -24,13 +24,19 @@ _start_future = asyncio.Future.__init__  # super() would add a tenth to the cost
 
 
 class Frame:
-    """A frame that was sent. unanswered: how many of its operations have no answer yet."""
+    """A frame that was sent.
 
-    __slots__ = ("packed_at", "unanswered")
+    Attributes:
+        unanswered: how many of its operations have no answer yet.
+        groups: those that it has operations for, and that have not answered yet.
+    """
+
+    __slots__ = ("groups", "packed_at", "unanswered")
 
     def __init__(self, unanswered: int, packed_at: float) -> None:
         self.unanswered = unanswered
         self.packed_at = packed_at
+        self.groups: set[int] = set()
 
 
 class Call(asyncio.Future[Answer]):

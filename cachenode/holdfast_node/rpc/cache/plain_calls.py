@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 from holdfast._shared import retry
+from holdfast._shared.link import pacing
 from holdfast._shared.protocol.wire import varint
 from holdfast.errors import HoldfastError
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -43,7 +44,7 @@ ROWS_MIN: Final = 3
 ROWS_MAX: Final = 128
 VALUE_BYTES_MAX: Final = 4096  # of a put; the rows then fit into one operation
 COLLECT_S: Final = 0.005
-"""While columns are under way, new rows wait for their answer, at most this long.
+"""While columns are under way, new rows wait for their answer: so long for one shard, longer for many.
 
 An operation costs the nodes as much as twenty rows, so a busy node does more with fewer and larger ones.
 """
@@ -84,7 +85,9 @@ class _PlainCalls(ABC):
         # By namespace, by what else the rows of an operation share, and by caller.
         self._rows: dict[tuple[Any, Any, object], list[Row]] = {}
         self._under_way = 0
+        self._latest: set[int] = set()  # the groups that owe an answer to the latest columns
         self._timer: asyncio.Handle | None = None
+        self._collects_since = 0.0
 
     @abstractmethod
     def _prefixes(self, rights: KeyRights, namespace: str) -> tuple[bytes, ...]:
@@ -96,12 +99,21 @@ class _PlainCalls(ABC):
 
     def _begin(self, shared: tuple[Any, Any, object], row: Row, general: General) -> None:
         if self._timer is None:
-            later = partial(self._loop.call_later, COLLECT_S) if self._under_way else self._loop.call_soon
-            self._timer = later(self._flush, general)
+            self._collects_since = self._loop.time()
+            self._flush_later(general)
         self._rows[shared] = [row]
 
+    def _flush_later(self, general: General) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._under_way:
+            due = self._collects_since + pacing.pause_s(COLLECT_S, len(self._latest))
+            self._timer = self._loop.call_at(due, self._flush, general)
+        else:
+            self._timer = self._loop.call_soon(self._flush, general)
+
     def _flush(self, general: General) -> None:
-        collected, self._rows, self._timer = self._rows, {}, None
+        collected, self._rows, self._timer, self._latest = self._rows, {}, None, set()
         for (name, shared, _), rows in collected.items():
             if len(rows) < ROWS_MIN or self._context.feature_level < COLUMNS_LEVEL:
                 _each(rows, general)
@@ -109,11 +121,12 @@ class _PlainCalls(ABC):
             namespace = (name if isinstance(name, str) else name.decode()) or DEFAULT_NAMESPACE
             for group, of_shard in self._by_shard(namespace, self._permitted(namespace, rows, general)):
                 for at in range(0, len(of_shard), ROWS_MAX):
+                    # Also a single row: as an operation of its own it would need another frame and entry.
                     part = of_shard[at : at + ROWS_MAX]
-                    if len(part) < ROWS_MIN or not group:
-                        _each(part, general)
-                    else:
+                    if group:
                         self._ask(namespace, shared, group, part, general)
+                    else:
+                        _each(part, general)
         self._gateway.flush()
 
     def _permitted(self, namespace: str, rows: list[Row], general: General) -> list[Row]:
@@ -140,6 +153,7 @@ class _PlainCalls(ABC):
     def _submit(
         self,
         asked: Asked,
+        group: int,
         rows: list[Row],
         general: General,
         done: Callable[[General, Answered | HoldfastError], None],
@@ -147,14 +161,14 @@ class _PlainCalls(ABC):
         """The operation has the earliest deadline of its rows. The others then go on alone."""
         first = min([row[2] for row in rows], key=attrgetter("deadline"))
         together = Call(first.caller, first.began)
-        together.deadline = first.deadline
+        together.deadline, owing = first.deadline, self._latest
 
         def ended(found: Answered | HoldfastError) -> None:
             together.end()
             self._under_way -= 1
-            if self._timer is not None and not self._under_way:
-                self._timer.cancel()
-                self._timer = self._loop.call_soon(self._flush, general)
+            owing.discard(group)
+            if self._timer is not None:
+                self._flush_later(general)
             if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
                 done(partial(self._go_on_unless_late, found, general), found)
             else:
@@ -166,6 +180,7 @@ class _PlainCalls(ABC):
             done(general, refusal.with_traceback(None))
         else:
             self._under_way += 1
+            owing.add(group)
 
     def _go_on_unless_late(self, problem: HoldfastError, general: General, data: bytes, call: Call) -> None:
         """An attempt that gets no answer would hide the cause, and leave a refused put in doubt."""
@@ -211,13 +226,14 @@ class PlainGets(_PlainCalls):
     def _prefixes(self, rights: KeyRights, _: str) -> tuple[bytes, ...]:
         return rights.read
 
-    def _ask(self, namespace: str, shared: bytes, _: int, rows: list[Row], general: General) -> None:
+    def _ask(self, namespace: str, shared: bytes, group: int, rows: list[Row], general: General) -> None:
         get = _level_of(shared)
         if get is None or not self._context.unsent.has_room:  # one large value would hold up the other rows
             _each(rows, general)
             return
         operation = pb.Operation(get_many=pb.GetMany(keys=[row[0] for row in rows], get=get))
-        self._submit(Asked(namespace, operation, is_once=True), rows, general, partial(self._answer, rows))
+        asked = Asked(namespace, operation, is_once=True)
+        self._submit(asked, group, rows, general, partial(self._answer, rows))
 
     def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
         if isinstance(found, HoldfastError):
@@ -311,7 +327,7 @@ class PlainPuts(_PlainCalls):
         operation = pb.Operation(sequence=sequences[0], put_many=columns)
         asked = Asked(namespace, operation, session or gateway.session, b"", answered_below, is_once=True)
         own = None if session else (sequences, not_afters)
-        self._submit(asked, rows, general, partial(self._answer, rows, own))
+        self._submit(asked, group, rows, general, partial(self._answer, rows, own))
 
     def _answer(
         self,

@@ -20,6 +20,7 @@ from holdfast._session.call import SESSION, Call, Frame, HedgedRead
 from holdfast._session.streams import frames
 from holdfast._session.streams.frames import Rows
 from holdfast._session.streams.listener import StreamListener
+from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.link import Link
 from holdfast._shared.network.channels import BytesStream
@@ -27,9 +28,10 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.types import Served
 
-# A node accepts 4096. Smaller frames keep client, leader and followers busy at the same time: with one frame
-# for 256 callers, each side would wait for the others in turn.
+# For one shard. Smaller frames keep client, leader and followers busy at the same time: with one frame for
+# 256 callers, each side would wait for the others in turn.
 FRAME_OPERATIONS_MAX: Final = 128
+WIDE_FRAME_OPERATIONS_MAX: Final = 512  # for all shards together; a node accepts 4096
 SMALL_FRAMES_IN_FLIGHT: Final = 3
 # The longest pause between small frames while one is unanswered, and at most half of the time a frame takes
 # to be answered. A frame costs client and node, and a write's log entry three nodes, as much as about fifty
@@ -60,7 +62,7 @@ class NodeStream(Link):
         self._listener = listener
         self._takes_columns = False
         self._queues: dict[str, list[Call]] = {}  # by namespace: a frame has only one
-        self._packed_at = 0.0
+        self._latest = Frame(0, 0.0)
         self._answer_time_s: float | None = None  # moving average: from packing a frame to its last answer
         self._is_unresponsive = False
         self._has_hedged = False  # `outstanding` may contain a HedgedRead
@@ -88,7 +90,7 @@ class NodeStream(Link):
                     self._refuse(call, len(queue), waits)
                     return
             queue.append(call)
-            if len(queue) == FRAME_OPERATIONS_MAX:
+            if not len(queue) % FRAME_OPERATIONS_MAX:
                 self._wake_up()
 
     def _queue_delay(self, queue: list[Call], now: float) -> float:
@@ -109,19 +111,22 @@ class NodeStream(Link):
 
         A smaller one is sent if no frame is in flight, or if only a few are and the last one was sent a
         moment ago. So a program whose answers arrive one by one still sends frames of several operations, and
-        a slow answer delays the others only briefly.
+        a slow answer delays the others only briefly. A frame costs the nodes a log entry or a read round for
+        each of its shards. So the more shards are working on the last frame, the more the next one collects.
         """
         if not self._queues:
             return False
         if self._in_flight == 0:
             return True
-        if len(next(iter(self._queues.values()))) >= FRAME_OPERATIONS_MAX:
+        shards = len(self._latest.groups) or 1
+        full = min(shards * FRAME_OPERATIONS_MAX, WIDE_FRAME_OPERATIONS_MAX)
+        if len(next(iter(self._queues.values()))) >= full:
             return self._in_flight < self._window
         if self._in_flight >= min(SMALL_FRAMES_IN_FLIGHT, self._window):
             return False
         answer_time_s = self._answer_time_s
         pause = FRAME_PAUSE_S if answer_time_s is None else min(FRAME_PAUSE_S, PAUSE_SHARE * answer_time_s)
-        left = self._packed_at + pause - self._loop.time()
+        left = self._latest.packed_at + pacing.pause_s(pause, shards) - self._loop.time()
         if left > 0 and self._pause is None:
             self._pause = self._loop.call_later(left, self._wake_up)
         return left <= 0
@@ -135,7 +140,7 @@ class NodeStream(Link):
         calls: list[Call] = []
         now = self._loop.time()
         frame, size, deadline, with_token = Frame(0, now), 0, 0.0, False
-        outstanding = self.outstanding
+        outstanding, room = self.outstanding, _room(queue)
         for at, call in enumerate(queue):
             if call.done():  # cancelled by its caller, or past its deadline
                 continue
@@ -145,7 +150,7 @@ class NodeStream(Link):
                 continue
             kind = call.kind
             size += len(kind[0] if type(kind) is tuple else kind)
-            if calls and (size > FRAME_BYTES_MAX or len(calls) >= FRAME_OPERATIONS_MAX):
+            if calls and (size > FRAME_BYTES_MAX or len(calls) >= room):
                 self._queues[namespace] = queue[at:]
                 break
             call.frame = frame
@@ -159,7 +164,8 @@ class NodeStream(Link):
         parts = self._operations(calls, frame)
         frame.unanswered = len(parts)
         self._frame_sent(now)
-        self._packed_at = now
+        frame.groups = {call.group for call in calls}
+        self._latest = frame
         token, answered_below = self._listener.frame_header(with_token)
         timeout_ms = max(1, int(1000 * (deadline - now)))
         return wire.frame(namespace, parts, token, answered_below, timeout_ms)
@@ -209,9 +215,9 @@ class NodeStream(Link):
         if self._is_unresponsive and not response.pong:
             self._is_unresponsive = False
             self._listener.on_responsive(self)
-        pop = self.outstanding.pop
+        pop, latest = self.outstanding.pop, self._latest
         for answers in response.answers:
-            served = self._listener.on_answers(self, answers)
+            served, frame = self._listener.on_answers(self, answers), None
             for result in answers.results:
                 call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
                 if call is None:
@@ -229,6 +235,10 @@ class NodeStream(Link):
                     call.table.pop(call.sequence, None)
                     if not call.done():
                         call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
+            if frame is latest:
+                latest.groups.discard(answers.token.group)
+        if latest.groups and self._queues:
+            self._wake_up()  # the pause has become shorter
         self._listener.on_response_end()
 
     def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
@@ -238,6 +248,7 @@ class NodeStream(Link):
         self._listener.on_rows(len(result.many.revisions), list(left))
 
     def _finish(self, frame: Frame) -> None:
+        frame.groups.clear()  # a refusal names no group
         took, average = self._loop.time() - frame.packed_at, self._answer_time_s
         self._answer_time_s = took if average is None else average + ANSWER_TIME_WEIGHT * (took - average)
         self._frame_answered(more_wait=bool(self._queues))
@@ -266,3 +277,18 @@ class NodeStream(Link):
             f"<NodeStream {self.address} node {self.node} {state}, {self._in_flight}/{self._window} frames,"
             f" {len(self.outstanding)} sent, {waiting} waiting>"
         )
+
+
+def _room(queue: list[Call]) -> int:
+    """How many calls the next frame may take."""
+    if len(queue) <= FRAME_OPERATIONS_MAX:
+        return FRAME_OPERATIONS_MAX
+    counts: dict[int, int] = {}
+    taken = 0
+    for call in queue:
+        if not call.done():
+            count = counts[call.group] = counts.get(call.group, 0) + 1
+            if count > FRAME_OPERATIONS_MAX or taken == WIDE_FRAME_OPERATIONS_MAX:
+                break
+            taken += 1
+    return taken
