@@ -58,6 +58,7 @@ SINGLE: dict[str, Measuring] = {
 }
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
     **dict.fromkeys(unary_rows.PAIRED, unary_rows.against_etcd),
+    **dict.fromkeys(unary_rows.SHARDED, partial(unary_rows.against_etcd, shards=unary_rows.SHARDS)),
     **dict.fromkeys(million_rows.ROWS, million_rows.million),
 }
 """Rows with the same function share their clusters."""

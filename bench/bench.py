@@ -96,12 +96,14 @@ class Bench:
         with self._home() as home, redis_side.running(home) as side:
             yield side
 
-    def in_turn(self, ours: Callable[[Holdfast], A], theirs: Callable[[Etcd], B]) -> tuple[list[A], list[B]]:
+    def in_turn(
+        self, ours: Callable[[Holdfast], A], theirs: Callable[[Etcd], B], splits: tuple[str, ...] = ()
+    ) -> tuple[list[A], list[B]]:
         """Alternating rounds, each on a fresh cluster."""
         mine: list[A] = []
         others: list[B] = []
         for _ in range(self.rounds):
-            with self.ours() as side:
+            with self.ours(splits=splits) as side:
                 mine.append(ours(side))
             with self.etcd() as etcd:
                 others.append(theirs(etcd))

@@ -8,15 +8,17 @@ from typing import NamedTuple
 
 from bench import go_driver
 from bench.bench import Bench
+from bench.cuts import cuts
 from bench.driving import Run
 from bench.etcd_side import Etcd
 from bench.go_driver import Asked, PeerAbsentError
 from bench.holdfast_side import Holdfast
-from bench.load import TIMEOUT_S
+from bench.load import TIMEOUT_S, Load
 from bench.rate_rows import CONNS, MANY, latencies, notes, prefixed, report_round
 from bench.result import Measure, RowResult, cpu_medians, measure
 
 SERVERS = 3
+SHARDS = 16
 PLAIN_SHARE = 1 / 12
 """Of a secured run: the duration of the plain runs before and after it."""
 
@@ -47,6 +49,8 @@ PAIRED = {
     "unary-put-all": Calls("put", MANY, to_all=True),
 }
 """Many puts come last, so that the snapshots that they cause do not disturb the other rows."""
+SHARDED = {"unary-get-shards": PAIRED["unary-get-all"], "unary-put-shards": PAIRED["unary-put-all"]}
+"""Our keys are spread evenly over SHARDS shards."""
 SECURED = {"secured-get": PAIRED["unary-get-all"], "secured-put": PAIRED["unary-put-all"]}
 
 
@@ -71,22 +75,23 @@ def measures(row: str, mine: Sequence[Run], others: Sequence[Run], peer: str) ->
     return sorted(found, key=lambda each: each.target is None)
 
 
-def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
+def against_etcd(bench: Bench, rows: Sequence[str], shards: int = 1) -> list[RowResult]:
     """Alternating rounds. Each measures all the rows on one fresh cluster."""
+    calls, splits = PAIRED | SHARDED, cuts(shards, Load("put", ""))
 
     def one_round(side: Holdfast | Etcd) -> dict[str, Run]:
         runs: dict[str, Run] = {}
         for row in rows:
-            run = side.call(PAIRED[row].asked(side), bench.seconds, bench.warmup, fill=not runs)
+            run = side.call(calls[row].asked(side), bench.seconds, bench.warmup, fill=not runs)
             runs[row] = report_round(bench, f"{row}, {side.name}", run)
         return runs
 
     go_driver.built()
     skipped = ""
     try:
-        ours, theirs = bench.in_turn(one_round, one_round)
+        ours, theirs = bench.in_turn(one_round, one_round, splits)
     except PeerAbsentError as problem:
-        with bench.ours() as side:
+        with bench.ours(splits=splits) as side:
             ours, theirs, skipped = [one_round(side)], [], str(problem)
     return [
         paired(row, [runs[row] for runs in ours], [runs[row] for runs in theirs], skipped) for row in rows

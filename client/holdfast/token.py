@@ -93,7 +93,19 @@ class Token:
                 if entry[3] > known[3]:
                     self._entries[at] = entry
                 return True
+        elif self._follows_all(entry):  # a token that is decoded: splicing would take quadratic time
+            self._entries.append(entry)
+            self._starts.append(entry[0])
+            self._ends.append(entry[1])
+            return True
         return self._splice(entry)
+
+    def _follows_all(self, entry: TokenEntry) -> bool:
+        """Whether the entry is valid, has room, lies behind all others and cannot be joined with the last."""
+        start, end, group, index = entry
+        if not (start < end and group > 0 and index >= 0 and 0 < len(self._entries) < ENTRIES_MAX):
+            return False
+        return self._ends[-1] <= start and self._entries[-1][2] != group
 
     def merge(self, other: Token) -> bool:
         """Adds all entries of `other`. Returns False and changes nothing if there is no room for all of them.

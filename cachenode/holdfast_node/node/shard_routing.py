@@ -13,6 +13,7 @@ receives nothing until they agree.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
@@ -70,6 +71,8 @@ class Routing(Generic[H]):
         self._serving: dict[int, H] = {}
         # Namespaces whose only shard is here: they need no search.
         self._sole: dict[str, H] = {}
+        # For each namespace: where its shards start, and which of them are served here.
+        self._rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
         # The last result of live_map, and the leaders at that time.
         self._live: tuple[list[int | None], ShardMap] | None = None
         self._find_serving()
@@ -129,6 +132,10 @@ class Routing(Generic[H]):
         """The local shard that serves all keys of the namespace, if there is one."""
         return self._sole.get(namespace)
 
+    def row(self, namespace: str) -> tuple[Sequence[bytes], Sequence[H | None]]:
+        """The first place of each shard, ascending, and the local shards. None: `locate` has the error."""
+        return self._rows.get(namespace) or ((b"",), (None,))
+
     def hashed_by(self, namespace: str) -> Units | None:
         """The units of a hashed namespace; None: it is not hashed, or unknown here."""
         return self.map.hashed_by(namespace)
@@ -171,9 +178,10 @@ class Routing(Generic[H]):
         if op.key:
             return self.locate(namespace, op.key)
         if op.range is None:  # a transaction or columns; a shard with the first and the last key has all
-            keys = op.keys()
-            found = self.locate_all(namespace, (keys[0], keys[-1]))
-            return self.locate_all(namespace, keys) if isinstance(found, HoldfastError) else found
+            keys, (starts, shards) = op.keys(), self.row(namespace)
+            at = bisect_right(starts, keys[0])
+            found = shards[at - 1] if at == bisect_right(starts, keys[-1]) else None
+            return self.locate_all(namespace, keys) if found is None else found
         if whole:
             return self.locate_range(namespace, op.range)
         return self.locate(namespace, op.range.start)
@@ -228,6 +236,10 @@ class Routing(Generic[H]):
         counts: dict[str, list[MapEntry]] = {}
         for entry in self.map.shards:
             counts.setdefault(entry.namespace, []).append(entry)
+        self._rows = {
+            name: ([entry.range.start for entry in row], [self._serving.get(entry.group) for entry in row])
+            for name, row in counts.items()
+        }
         self._sole = {
             name: self._serving[row[0].group]
             for name, row in counts.items()

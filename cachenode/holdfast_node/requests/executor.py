@@ -14,11 +14,13 @@ Callbacks on the node's loop thread, no asyncio. answers.py encodes the replies.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.token import Token
 from holdfast.types import Level
 
 from holdfast_node import limits
@@ -33,6 +35,7 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes, Write, WriteDone
 
 _LEVELS = (None, *Level)
+_SESSION = int(Level.SESSION)
 
 How = tuple[Any, ...]
 """Level, bound_ms and or_linearizable: a slice of an Op, which is the cheapest way to get them."""
@@ -46,7 +49,10 @@ class Batch:
         reply: receives the replies, possibly before `Executor.run` returns.
     """
 
-    __slots__ = ("answered_below", "caller", "deadline", "namespace", "reply", "session", "tag", "token")
+    __slots__ = (
+        "_decoded_token", "answered_below", "caller", "deadline", "namespace", "reply", "session", "tag",
+        "token",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -68,6 +74,13 @@ class Batch:
         self.token = token
         self.answered_below = answered_below
         self.tag = tag
+        self._decoded_token: Token | None = None
+
+    def decoded_token(self, context: NodeContext) -> Token:
+        """Decodes it once for all shards, since it has an entry for each. Raises BAD_TOKEN."""
+        if self._decoded_token is None:
+            self._decoded_token = messages.token_of(self.token, context.cluster_id, context.incarnation)
+        return self._decoded_token
 
     def refuse(self, ops: Sequence[Op], problem: HoldfastError) -> None:
         """Replies to operations that have reached no shard."""
@@ -162,9 +175,8 @@ class Executor:
         They must have been decoded with the present units of the namespace (`Routing.hashed_by`).
         """
         context, namespace = self._context, batch.namespace
-        sole = context.routing.sole(namespace)
-        only = None if sole is None else _Part(sole)
-        parts: dict[int, _Part] = {}
+        starts, shards = context.routing.row(namespace)
+        parts: dict[Shard, _Part] = {}
         pairs: Iterable[tuple[bytes, Op | DecodeError]] = zip(data, ops, strict=True)
         if context.gate.is_active:
             try:
@@ -177,15 +189,19 @@ class Executor:
             if isinstance(op, DecodeError):
                 batch.refuse_sequences(messages.sequences_of((encoded,)), messages.refusal_of(op))
                 continue
-            part = only or self._part(parts, batch, op)
-            if part is None:
+            by_key = shards[bisect_right(starts, op[2]) - 1] if op[2] else None
+            shard = by_key or self._shard_of(batch, op)
+            if shard is None:
                 continue
+            part = parts.get(shard)
+            if part is None:
+                part = parts[shard] = _Part(shard)
             if op[10]:  # a level: it reads
                 part.read(op)
             else:
                 part.writes.append(encoded)
                 part.ops.append(op)
-        for part in parts.values() if only is None else (only,):
+        for part in parts.values():
             self._start(batch, part)
 
     def check(self, caller: Caller, namespace: str, op: Op) -> None:
@@ -213,23 +229,20 @@ class Executor:
                     continue
             yield encoded, op
 
-    def _part(self, parts: dict[int, _Part], batch: Batch, op: Op) -> _Part | None:
-        """The part for the shard that serves the operation. None: the operation was refused."""
-        shard = self.locate(batch.namespace, op)
+    def _shard_of(self, batch: Batch, op: Op) -> Shard | None:
+        """The shard that serves the operation. None: the operation was refused."""
+        shard = self._context.routing.sole(batch.namespace) or self.locate(batch.namespace, op)
         if isinstance(shard, HoldfastError):
             batch.refuse((op,), shard)
             return None
-        group = shard.entry.group
-        part = parts.get(group)
-        if part is None:
-            part = parts[group] = _Part(shard)
-        return part
+        return shard
 
     def _start(self, batch: Batch, part: _Part) -> None:
-        owed = self._set_aside(batch, part) if any(map(answers_values, part.ops)) else 0
-        writes = self._write(batch, part, owed) if part.ops else None
-        for how, ops in part.after.items():
-            self._read(batch, part.shard, how, ops, writes)
+        if part.ops:
+            owed = self._set_aside(batch, part) if any(map(answers_values, part.ops)) else 0
+            writes = self._write(batch, part, owed) if part.ops else None
+            for how, ops in part.after.items():
+                self._read(batch, part.shard, how, ops, writes)
         for how, ops in part.reads.items():
             self._read(batch, part.shard, how, ops, None)
 
@@ -284,9 +297,9 @@ class Executor:
 
         level, bound_ms, or_linearizable = how
         token = None
-        if level == Level.SESSION:
+        if level == _SESSION:
             try:
-                token = messages.token_of(batch.token, self._context.cluster_id, self._context.incarnation)
+                token = batch.decoded_token(self._context)
             except HoldfastError as problem:
                 batch.refuse(ops, problem)
                 return

@@ -162,7 +162,8 @@ def reading(answer: Answer) -> Reading:
     if type(result) is Reading:
         return result
     revision = result.revision
-    return Reading(result.value if revision else None, revision, result.ttl_ms, served)
+    # Half the cost of a named tuple's constructor.
+    return tuple.__new__(Reading, (result.value if revision else None, revision, result.ttl_ms, served))
 
 
 def put_result(answer: Answer) -> PutResult:

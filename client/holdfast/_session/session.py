@@ -491,27 +491,26 @@ class Session:
 
     def on_answers(self, stream: NodeStream, answers: Any) -> Served:
         """Adds the answers to the token, and learns the group's time and leader."""
-        entry = answers.token
-        group = entry.group
+        entry, node = wire.token_entry(answers.token), answers.node
+        group = entry[2]
         if group:
             try:
-                if not self.token.raise_to(wire.token_entry(entry)):
+                if not self.token.raise_to(entry):
                     self.token_full = True
             except BadTokenError:
                 self.token_full = True  # a defect of the node: later reads become stronger, never weaker
-            if answers.stamp_ms:
-                self._group_clocks.learn(group, answers.stamp_ms, elapsed_ms())
+            if stamp_ms := answers.stamp_ms:
+                self._group_clocks.learn(group, stamp_ms, elapsed_ms())
             if self.router.map.group(group) is None:  # it has taken over the key
                 self._map_refresh.ask_for_new_group(stream.address)
             self._budget.succeeded(len(answers.results))
             if stream.ready:  # after its goodbye a node still names itself as leader
                 self.router.mark_healthy(stream.node)
-                if answers.leader:
-                    self.router.learn_leader(group, answers.leader, answers.node)
+                if leader := answers.leader:
+                    self.router.learn_leader(group, leader, node)
         age = answers.age_ms if answers.HasField("age_ms") else None
-        level = answers.level
         kind = ServedDirectly if stream.is_direct else Served
-        return kind(_LEVELS[level], answers.node or stream.node, answers.applied_index, age)
+        return tuple.__new__(kind, (_LEVELS[answers.level], node or stream.node, answers.applied_index, age))
 
     def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
         """Sends calls alone that their columns have not answered. This counts as no failed attempt."""

@@ -45,6 +45,18 @@ def test_entries_are_ordered_and_do_not_overlap(merged):
         assert left.end <= right.start
 
 
+@given(st.lists(entries(), max_size=12).map(sorted))
+def test_appending_gives_the_same_as_splicing(merged):
+    """Entries in ascending order, as in an encoded token, take a shorter way."""
+    spliced = Token("c")
+    for entry in merged:
+        spliced._splice(entry)
+
+    token = Token("c", merged)
+
+    assert (token, token._starts, token._ends) == (spliced, spliced._starts, spliced._ends)
+
+
 @given(st.lists(entries(), max_size=8), st.lists(entries(), max_size=8))
 def test_a_merge_covers_both_tokens(one, other):
     """A token covers another only if it is at least as far at every position."""

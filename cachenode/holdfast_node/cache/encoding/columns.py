@@ -24,22 +24,20 @@ from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
 
 # Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
 _SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
+# Built by position. The constructors fill all defaults, at three times the cost.
+_new = tuple.__new__
+_DEFAULTS = tuple(Op(0, 0, b""))
+_BEFORE_LEVEL, _AFTER_LEVEL, _AFTER_NOT_AFTER = _DEFAULTS[3:10], _DEFAULTS[13:-1], _DEFAULTS[4:-1]
 
 
 def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
     """Raises DecodeError."""
-    places, get = _places("get_many", message, message.get_many, units), message.get_many.get
+    part = message.get_many
+    places, get = _places("get_many", message, part, units), part.get
     check_known("get_many.get", get)
-    level, bound_ms, fallback = checked_level("get_many.get.", get.level, get.bound_ms, get.or_linearizable)
-    return Op(
-        sequence,
-        GET_MANY,
-        b"",
-        level=level,
-        bound_ms=bound_ms,
-        or_linearizable=fallback,
-        many=Columns(places),
-    )
+    how = checked_level("get_many.get.", get.level, get.bound_ms, get.or_linearizable)
+    many = _new(Columns, (places, (), (), (), (), ()))
+    return _new(Op, (sequence, GET_MANY, b"", *_BEFORE_LEVEL, *how, *_AFTER_LEVEL, many))
 
 
 def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
@@ -61,8 +59,8 @@ def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units
     for ttl_ms in dict.fromkeys(ttls):
         checked_ttl("put_many.ttl_ms", ttl_ms)
     checks = list(map(zlib.crc32, values, map(zlib.crc32, places)))
-    many = Columns(places, sequences, not_afters, checks, values, ttls)
-    return Op(sequence, PUT_MANY, b"", max(not_afters), many=many)
+    many = _new(Columns, (places, sequences, not_afters, checks, values, ttls))
+    return _new(Op, (sequence, PUT_MANY, b"", max(not_afters), *_AFTER_NOT_AFTER, many))
 
 
 def _places(
@@ -71,9 +69,10 @@ def _places(
     if message.key or message.not_after_ms:
         raise DecodeError("key" if message.key else "not_after_ms", f"must be absent with {name}")
     check_known(name, part)
-    if not 0 < len(part.keys) <= limits.ENTRY_KEYS_MAX:
-        raise DecodeError(f"{name}.keys", f"must be 1 to {limits.ENTRY_KEYS_MAX}, not {len(part.keys)}")
-    keys = part.keys[:]
+    column = part.keys
+    if not 0 < len(column) <= limits.ENTRY_KEYS_MAX:
+        raise DecodeError(f"{name}.keys", f"must be 1 to {limits.ENTRY_KEYS_MAX}, not {len(column)}")
+    keys = column[:]
     worst = max(keys, key=len) if all(keys) else b""
     if not 0 < len(worst) <= limits.KEY_BYTES_MAX:
         raise key_problem(f"{name}.keys", worst)

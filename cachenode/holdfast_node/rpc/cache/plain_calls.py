@@ -87,7 +87,6 @@ class _PlainCalls(ABC):
         self._under_way = 0
         self._latest: set[int] = set()  # the groups that owe an answer to the latest columns
         self._timer: asyncio.Handle | None = None
-        self._collects_since = 0.0
 
     @abstractmethod
     def _prefixes(self, rights: KeyRights, namespace: str) -> tuple[bytes, ...]:
@@ -99,18 +98,18 @@ class _PlainCalls(ABC):
 
     def _begin(self, shared: tuple[Any, Any, object], row: Row, general: General) -> None:
         if self._timer is None:
-            self._collects_since = self._loop.time()
-            self._flush_later(general)
+            later = partial(self._loop.call_later, COLLECT_S) if self._under_way else self._loop.call_soon
+            self._timer = later(self._flush_when_due, general, self._context.now())
         self._rows[shared] = [row]
 
-    def _flush_later(self, general: General) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._under_way:
-            due = self._collects_since + pacing.pause_s(COLLECT_S, len(self._latest))
-            self._timer = self._loop.call_at(due, self._flush, general)
-        else:
-            self._timer = self._loop.call_soon(self._flush, general)
+    def _flush_when_due(self, general: General, since: float) -> None:
+        now, shards = self._context.now(), len(self._latest)
+        if shards > 1 and now - since < pacing.pause_s(COLLECT_S, shards):
+            deadline = min([row[2].deadline for rows in self._rows.values() for row in rows])
+            if deadline - now >= pacing.HURRIED_S:
+                self._timer = self._loop.call_later(COLLECT_S, self._flush_when_due, general, since)
+                return
+        self._flush(general)
 
     def _flush(self, general: General) -> None:
         collected, self._rows, self._timer, self._latest = self._rows, {}, None, set()
@@ -167,8 +166,9 @@ class _PlainCalls(ABC):
             together.end()
             self._under_way -= 1
             owing.discard(group)
-            if self._timer is not None:
-                self._flush_later(general)
+            if self._timer is not None and not self._under_way:
+                self._timer.cancel()
+                self._timer = self._loop.call_soon(self._flush, general)
             if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
                 done(partial(self._go_on_unless_late, found, general), found)
             else:

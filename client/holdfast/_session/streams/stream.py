@@ -41,7 +41,7 @@ FRAME_PAUSE_S: Final = 0.005
 PAUSE_SHARE: Final = 0.5
 ANSWER_TIME_WEIGHT: Final = 0.1  # of the newest frame in the average answer time
 WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the rest is for the node
-FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with keys and token below the node's limit of 4 MiB
+FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with the token below the node's limit of 4 MiB
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
 
 
@@ -63,6 +63,7 @@ class NodeStream(Link):
         self._takes_columns = False
         self._queues: dict[str, list[Call]] = {}  # by namespace: a frame has only one
         self._latest = Frame(0, 0.0)
+        self._is_hurried = False  # a queued call has little time left
         self._answer_time_s: float | None = None  # moving average: from packing a frame to its last answer
         self._is_unresponsive = False
         self._has_hedged = False  # `outstanding` may contain a HedgedRead
@@ -77,12 +78,15 @@ class NodeStream(Link):
         time.
         """
         queue = self._queues.get(call.namespace)
-        call.queued_at = now
+        call.queued_at, left_s = now, call.deadline - now
+        if left_s < pacing.HURRIED_S and not self._is_hurried:
+            self._is_hurried = True
+            self._wake_up()
         if not queue:
             self._queues[call.namespace] = [call]
             self._wake_up()
         else:
-            bearable = WAIT_SHARE * (call.deadline - now)
+            bearable = WAIT_SHARE * left_s
             if now - queue[0].queued_at > bearable and not (call.attempts or call.paced):
                 queue = self._queues[call.namespace] = [other for other in queue if not other.done()]
                 waits = self._queue_delay(queue, now)
@@ -118,12 +122,13 @@ class NodeStream(Link):
             return False
         if self._in_flight == 0:
             return True
-        shards = len(self._latest.groups) or 1
-        full = min(shards * FRAME_OPERATIONS_MAX, WIDE_FRAME_OPERATIONS_MAX)
-        if len(next(iter(self._queues.values()))) >= full:
-            return self._in_flight < self._window
-        if self._in_flight >= min(SMALL_FRAMES_IN_FLIGHT, self._window):
+        queued = len(next(iter(self._queues.values())))
+        is_small = queued < FRAME_OPERATIONS_MAX
+        if self._in_flight >= self._window or (is_small and self._in_flight >= SMALL_FRAMES_IN_FLIGHT):
             return False
+        shards = 1 if self._is_hurried else len(self._latest.groups) or 1
+        if queued >= min(shards * FRAME_OPERATIONS_MAX, WIDE_FRAME_OPERATIONS_MAX):
+            return True
         answer_time_s = self._answer_time_s
         pause = FRAME_PAUSE_S if answer_time_s is None else min(FRAME_PAUSE_S, PAUSE_SHARE * answer_time_s)
         left = self._latest.packed_at + pacing.pause_s(pause, shards) - self._loop.time()
@@ -149,8 +154,8 @@ class NodeStream(Link):
                 outstanding[call.sequence] = call
                 continue
             kind = call.kind
-            size += len(kind[0] if type(kind) is tuple else kind)
-            if calls and (size > FRAME_BYTES_MAX or len(calls) >= room):
+            size += len(call.key) + len(kind[0] if type(kind) is tuple else kind)
+            if calls and (size > FRAME_BYTES_MAX or at >= room):
                 self._queues[namespace] = queue[at:]
                 break
             call.frame = frame
@@ -159,6 +164,8 @@ class NodeStream(Link):
                 deadline = call.deadline
             if call.level == SESSION:
                 with_token = True
+        if not self._queues:
+            self._is_hurried = False
         if not calls:
             return b""
         parts = self._operations(calls, frame)
@@ -215,31 +222,34 @@ class NodeStream(Link):
         if self._is_unresponsive and not response.pong:
             self._is_unresponsive = False
             self._listener.on_responsive(self)
-        pop, latest = self.outstanding.pop, self._latest
         for answers in response.answers:
-            served, frame = self._listener.on_answers(self, answers), None
-            for result in answers.results:
-                call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
-                if call is None:
-                    continue
-                frame = call.frame
-                if frame is not None:
-                    frame.unanswered -= 1
-                    if not frame.unanswered:
-                        self._finish(frame)
-                if isinstance(call, Rows):
-                    self._settle_rows(call, result, served)
-                elif result.HasField("error"):
-                    self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
-                else:
-                    call.table.pop(call.sequence, None)
-                    if not call.done():
-                        call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
-            if frame is latest:
-                latest.groups.discard(answers.token.group)
-        if latest.groups and self._queues:
-            self._wake_up()  # the pause has become shorter
+            self._settle(answers)
+        if self._latest.groups and self._queues:
+            self._wake_up()  # the pause may have become shorter
         self._listener.on_response_end()
+
+    def _settle(self, answers: Any) -> None:
+        """Ends or retries the calls with these results, which are of one frame and group."""
+        served, pop, frame = self._listener.on_answers(self, answers), self.outstanding.pop, None
+        for result in answers.results:
+            call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
+            if call is None:
+                continue
+            frame = call.frame
+            if frame is not None:
+                frame.unanswered -= 1
+                if not frame.unanswered:
+                    self._finish(frame)
+            if isinstance(call, Rows):
+                self._settle_rows(call, result, served)
+            elif result.HasField("error"):
+                self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
+            else:
+                call.table.pop(call.sequence, None)
+                if not call.done():
+                    call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
+        if frame is not None:
+            frame.groups.discard(answers.token.group)
 
     def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
         left = iter(rows.settle(result.many, served))
@@ -280,15 +290,14 @@ class NodeStream(Link):
 
 
 def _room(queue: list[Call]) -> int:
-    """How many calls the next frame may take."""
-    if len(queue) <= FRAME_OPERATIONS_MAX:
-        return FRAME_OPERATIONS_MAX
-    counts: dict[int, int] = {}
-    taken = 0
-    for call in queue:
-        if not call.done():
-            count = counts[call.group] = counts.get(call.group, 0) + 1
-            if count > FRAME_OPERATIONS_MAX or taken == WIDE_FRAME_OPERATIONS_MAX:
-                break
-            taken += 1
-    return taken
+    """The position in the queue at which the next frame must end."""
+    if len(queue) > FRAME_OPERATIONS_MAX:
+        counts: dict[int, int] = {}
+        taken = 0
+        for at, call in enumerate(queue):
+            if not call.done():
+                count = counts[call.group] = counts.get(call.group, 0) + 1
+                taken += 1
+                if count > FRAME_OPERATIONS_MAX or taken > WIDE_FRAME_OPERATIONS_MAX:
+                    return at
+    return len(queue)

@@ -3,8 +3,8 @@
 Operations that are sent together cost the nodes a log entry or a read round for each of their shards. If they
 left whenever an answer arrives, each entry would hold about one of them.
 
-Invariant: the pause counts only the shards that still owe an answer. So one stuck shard delays the others no
-longer than it would delay itself, and a lone caller never waits.
+Invariant: the pause counts only the shards that still owe an answer. So a stuck shard delays the others only
+by the pause for one shard.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from typing import Final
 
 PAUSE_S_MAX: Final = 0.1
 """From here on, collecting saves less than it delays."""
+HURRIED_S: Final = 5 * PAUSE_S_MAX
+"""An operation with less time left waits only as long as for one shard."""
 FURTHER_SHARD_PAUSES: Final = 2
 """Each shard after the first adds so many pauses. With fewer, they end before a busy node has answered."""
 

@@ -384,7 +384,7 @@ def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
 
 def token_entry(message: types_pb2.TokenEntry) -> TokenEntry:
     """The token entry of an answer: what the session has seen by receiving it."""
-    return TokenEntry(message.start, message.end, message.group, message.index)
+    return tuple.__new__(TokenEntry, (message.start, message.end, message.group, message.index))
 
 
 def token_bytes(token: Token) -> bytes:

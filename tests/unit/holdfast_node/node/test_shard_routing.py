@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import NamedTuple
 
 from holdfast.errors import HoldfastError, Reason
@@ -50,6 +51,25 @@ def test_a_key_goes_to_the_shard_of_its_range() -> None:
     """A range includes its start and excludes its end."""
     assert routing().locate("default", b"lzz") is LOW_HERE
     assert routing().locate("default", b"m") is HIGH_HERE
+
+
+@given(
+    st.sets(st.sampled_from((LOW_HERE, HIGH_HERE, ALONE_HERE))),
+    st.sampled_from(("default", "other", "away", "unknown")),
+    st.lists(st.sampled_from((b"a", b"lzz", b"m", b"z")), min_size=1, max_size=3),
+)
+def test_the_row_of_a_namespace_gives_what_the_map_gives(here: set, namespace: str, keys: list) -> None:
+    """For a key and for columns, whichever shards have left this node."""
+    found = routing()
+    for shard in {LOW_HERE, HIGH_HERE, ALONE_HERE} - here:
+        found.remove(shard.entry.group)
+    starts, shards = found.row(namespace)
+
+    one, many = found.locate(namespace, keys[0]), found.locate_all(namespace, sorted(keys))
+
+    assert shards[bisect_right(starts, keys[0]) - 1] is (None if isinstance(one, HoldfastError) else one)
+    columns = decode_operation(pb.Operation(sequence=1, get_many={"keys": keys}).SerializeToString())
+    assert repr(found.locate_operation(namespace, columns)) == repr(many)
 
 
 def test_a_namespace_with_one_shard_needs_no_search() -> None:

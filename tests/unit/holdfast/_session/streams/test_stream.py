@@ -8,7 +8,7 @@ import pytest
 from holdfast import BusyError, Outcome
 from holdfast._session.streams import stream
 from holdfast._session.streams.stream import FRAME_BYTES_MAX
-from holdfast._shared.link import liveness
+from holdfast._shared.link import liveness, pacing
 from holdfast._shared.link.liveness import LivenessAction
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
@@ -100,6 +100,65 @@ def test_calls_wait_less_if_answers_are_fast(monkeypatch):
     frames_of(64, act)
 
 
+def frames_behind_silent_shards(monkeypatch, silent: bytes, timeout_s: float, *, leaves: bool) -> list[int]:
+    """A frame has a put for each of three shards. Returns the sizes of the frames after one more call.
+
+    silent: the keys that get no answer. leaves: whether that call is expected to be sent meanwhile.
+    """
+    monkeypatch.setattr(stream, "FRAME_PAUSE_S", 1e-6)
+    monkeypatch.setattr(pacing, "FURTHER_SHARD_PAUSES", 10**9)
+    monkeypatch.setattr(pacing, "PAUSE_S_MAX", 600.0)
+    monkeypatch.setattr(pacing, "HURRIED_S", 40.0)
+
+    async def run():
+        cluster = ScriptedCluster(cuts=(b"b", b"c"))
+        async with cluster, holdfast.connect(cluster.endpoints, timeout_s=60) as client:
+            node, line = cluster.nodes[0], client._backend.streams.by_node[1]
+            line.liveness.check = lambda _: LivenessAction()  # a missing answer must not end the stream
+            node.script = lambda operation: "silent" if operation.key in silent else None
+            calls = [asyncio.ensure_future(client.put(key, "v")) for key in "abc"]
+            await node.until(lambda: node.frames)
+            calls.append(asyncio.ensure_future(client.put("c2", "v", timeout_s=timeout_s)))
+            await asyncio.sleep(0)  # it is queued
+            await (calls[-1] if leaves else calls[2])
+            assert leaves or (line._queues and not line._has_frame())
+            sizes = [len(frame.operations) for frame in node.frames]
+            for call in calls:
+                call.cancel()
+            return sizes
+
+    return asyncio.run(run())
+
+
+def test_calls_are_collected_while_several_shards_work(monkeypatch):
+    """Another frame would cost another log entry in each of them."""
+    assert frames_behind_silent_shards(monkeypatch, b"ab", 60, leaves=False) == [3]
+
+
+def test_one_stuck_shard_does_not_lengthen_the_pause(monkeypatch):
+    """Shards that have answered no longer count."""
+    assert frames_behind_silent_shards(monkeypatch, b"a", 50, leaves=True) == [3, 1]
+
+
+def test_a_hurried_call_does_not_wait_for_several_shards(monkeypatch):
+    """The pause would use up its time."""
+    assert frames_behind_silent_shards(monkeypatch, b"ab", 30, leaves=True) == [3, 1]
+
+
+@pytest.mark.parametrize(("keys", "sizes"), [("ab", [256, 256, 88]), ("abcde", [512, 88])])
+def test_a_frame_holds_128_operations_for_each_shard_and_512_in_all(keys, sizes):
+    """With 128 in all, many shards would get only a few each."""
+
+    async def run():
+        cluster = ScriptedCluster(cuts=(b"b", b"c", b"d", b"e"))
+        async with cluster, holdfast.connect(cluster.endpoints, timeout_s=60) as client:
+            client._backend.streams.by_node[1].liveness.check = lambda _: LivenessAction()  # no retries
+            await asyncio.gather(*(client.get(keys[n % len(keys)]) for n in range(600)))
+            return [len(frame.operations) for frame in cluster.nodes[0].frames]
+
+    assert asyncio.run(run()) == sizes
+
+
 def test_a_frame_holds_at_most_128_operations():
     """More than one frame's worth leaves as several, in order."""
 
@@ -122,6 +181,19 @@ def test_a_frame_stays_below_the_servers_limit():
     frames = frames_of(64, act)
     assert sum(len(frame.operations) for frame in frames) == 8
     assert max(frame.ByteSize() for frame in frames) <= FRAME_BYTES_MAX + 1024
+
+
+def test_the_keys_of_a_frame_count_towards_its_size():
+    """512 of the longest would fill the room that the values leave."""
+
+    async def run():
+        cluster = ScriptedCluster(cuts=(b"b", b"c", b"d"))
+        async with cluster, holdfast.connect(cluster.endpoints, timeout_s=60) as client:
+            client._backend.streams.by_node[1].liveness.check = lambda _: LivenessAction()  # no retries
+            await asyncio.gather(*(client.put("abcd"[n % 4] * 1024, bytes(7168)) for n in range(512)))
+            return [len(frame.operations) for frame in cluster.nodes[0].frames]
+
+    assert asyncio.run(run()) == [448, 64]
 
 
 def test_namespaces_do_not_share_a_frame():

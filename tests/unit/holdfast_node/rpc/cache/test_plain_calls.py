@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 from holdfast.errors import Reason, error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
@@ -181,6 +183,36 @@ def failures(peers: Peers, tmp_path: Path, method: str, timeouts_s: list[float])
         return [cause_of(outcome) for (outcome,) in found]
 
     return counted_time.run(main())
+
+
+@pytest.mark.parametrize(
+    ("silent", "timeout_s", "pause_ms"), [(0, 2.0, 0), (1, 2.0, 5), (3, 2.0, 25), (3, 0.4, 5)]
+)
+def test_rows_are_collected_as_long_as_the_silent_shards_justify(
+    tmp_path: Path, silent: int, timeout_s: float, pause_ms: int
+) -> None:
+    """In simulated time. Shards that have answered do not count, and a hurried call waits as for one."""
+    peers = Peers({2 + n: [None if n < silent else FULL] for n in range(4)})
+    edges = (b"", b"b", b"c", b"d", b"")
+    shards = [shard(10 + n, 2 + n)._replace(range=KeyRange(*edges[n : n + 2])) for n in range(4)]
+    gets = [pb.GetRequest(key={"key": key}).SerializeToString() for key in (b"a", b"b", b"c", b"d")]
+
+    async def main() -> int:
+        node = peers.serve(shard(9, 2))
+        node.context.feature_level = 3
+        node.context.routing.replace_map(ShardMap(2, shards))
+        methods = CacheService(node.context, node.gateway, node.channels).methods()
+        handlers = Handlers(node.context, config_of(tmp_path), methods)
+        first = asyncio.ensure_future(together(handlers, "Get", gets, 2.0))
+        await asyncio.sleep(0.1)
+        assert all(pb.Operation.FromString(data).HasField("get_many") for _, data in peers.sent[:4])
+        began = node.context.now()
+        await together(handlers, "Get", gets[3:], timeout_s)
+        took_s = node.context.now() - began - peers.after_s
+        await first
+        return round(1000 * took_s)
+
+    assert counted_time.run(main()) == pause_ms
 
 
 def cause_of(outcome: Any) -> tuple[Reason, Outcome] | None:
