@@ -127,7 +127,7 @@ class Group:
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
         self._owes_apply = False
-        self._is_machine_waiting = False  # for room in the window of proposals
+        self._is_machine_waiting = False  # for room in the window of proposals, or on the disk
         self._is_machine_running = False
         # Bound methods: called for every message or read, they cost no second call.
         self.receive = handler.receive
@@ -214,6 +214,7 @@ class Group:
             refusal = TooLarge(f"the entry has {size_bytes} bytes; the limit is {ENTRY_BYTES_MAX}")
         elif self._node.disk_is_full():
             refusal = DiskFull(self._node.disk_shortage())
+            self._is_machine_waiting = True  # no event tells it that there is room again
         elif not self.is_leader:
             refusal = Busy("the new leader still applies earlier entries", 20)
         elif self._transfer.under_way:
@@ -320,7 +321,7 @@ class Group:
         """Does what is due by the clock. Called every heartbeat, and when an election is due."""
         if self.stopped:
             return
-        if self._owes_apply or self._is_machine_waiting:  # the disk is slow, or proposals may have expired
+        if self._owes_apply or self._is_machine_waiting:  # the disk is slow, or there may be room by now
             self._node.mark(self)
         if self._freshness.recall.is_ageless:
             self.note_age()  # the first proof immediately: the process may end before the next second

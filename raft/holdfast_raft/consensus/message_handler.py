@@ -142,6 +142,8 @@ class MessageHandler:
 
     def _take_index_reply(self, _: int, __: int, reply: IndexReply) -> bool:
         self._barriers.take_reply(reply)
+        if self._engine.commit_index > self._engine.applied_index:  # the read must not wait for a sync
+            self._node.mark_log(self._group)
         return True
 
     # ---- the general path ----------------------------------------------------------------------------

@@ -399,3 +399,59 @@ def test_a_follower_syncs_before_it_applies_unless_its_disk_is_slow() -> None:
     assert any(lagged)
     assert cluster.world.run_until(lambda: group.applied_index >= done.index, 0.5)
     assert group.journal.durable_index < done.index
+
+
+def test_both_followers_get_the_same_append_object() -> None:
+    """The transport encodes an object once."""
+    cluster = Cluster(seed=60)
+    cluster.elect()
+    cluster.world.run_for(0.3)
+    sent: list[PeerMessage] = []
+    cluster.network.observe = lambda _source, _target, message: sent.append(message)
+
+    cluster.write(b"v")
+
+    first, second = (m for m in sent if isinstance(m, RaftMessage) and isinstance(m.body, Append))
+    assert first is second
+
+
+def test_a_machine_that_a_full_disk_has_refused_gets_turns_until_there_is_room() -> None:
+    """The placement replica proposes the first map in its turn, and nothing else would give it another."""
+    cluster = Cluster(seed=61, nodes=1)
+    node = cluster.elect()
+    cluster.world.run_for(0.3)
+    outcomes: list[object] = []
+
+    def propose_first() -> None:
+        if all(isinstance(outcome, DiskFull) for outcome in outcomes):
+            node.group().propose(b"first", None, node.monotonic() + 5, outcomes.append)
+
+    assert node.driver is not None
+    node.machines[2].turn = propose_first
+    node.driver.disk_is_full = lambda: True
+    node.driver.mark(node.group())
+    cluster.world.run_for(0.3)
+    assert isinstance(outcomes[0], DiskFull)
+
+    del node.driver.disk_is_full
+
+    assert cluster.world.run_until(lambda: node.tape() == [b"first"], 2)
+
+
+def test_a_read_on_a_follower_waits_neither_for_its_disk_nor_for_a_tick() -> None:
+    """The follower has put off applying a committed entry until its sync ends."""
+    cluster = Cluster(seed=62)
+    leader = cluster.elect()
+    cluster.world.run_for(0.3)
+    slow = cluster.others(leader)[0]
+    slow.seconds["wal"] = (5.0, 5.0)
+    group = slow.group()
+    group.tick = lambda _now: None
+    cluster.write(b"v")
+    cluster.world.run_for(0.1)
+    assert group.commit_index > group.applied_index
+
+    out = barrier(cluster, slow)
+
+    assert cluster.world.run_until(lambda: bool(out), 1)
+    assert group.applied_index == out[0]

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 import uvloop
-from holdfast_raft.transport.codec import decode
+from holdfast_raft.transport import tcp
+from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.handshake_codec import encode_hello
 from holdfast_raft.transport.messages import Append, Heartbeats, RaftMessage
 
@@ -261,5 +262,28 @@ def test_a_closed_transport_dials_no_new_peers():
         assert two.seen.events == []
         await one.stop()
         await two.stop()
+
+    uvloop.run(run())
+
+
+def test_a_message_for_two_peers_is_encoded_once(monkeypatch):
+    """A leader sends the same append to both followers."""
+
+    async def run():
+        one, two, three = Node(1), Node(2), Node(3)
+        async with running(one, two, three):
+            await one.seen.until_told("connected", 2)
+            encoded = []
+            monkeypatch.setattr(tcp, "encode", lambda message: encoded.append(message) or encode(message))
+
+            for message in (say(1), say(2)):
+                for peer in (2, 3):
+                    one.transport.send(peer, message)
+            one.transport.flush()
+
+            for node in (two, three):
+                await node.seen.until_told("received", 2)
+            assert two.seen.numbers() == three.seen.numbers() == [1, 2]
+            assert encoded == [say(1), say(2)]
 
     uvloop.run(run())
