@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from holdfast_raft.consensus import progress
+from holdfast_raft.consensus import progress, replication
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.simulation import SimDisk
@@ -32,6 +32,7 @@ from tests.sim.tape import Tape
 
 GROUP, PEERS = 2, (2, 3)
 SEEDS, TURNS = 20, 400
+PROGRESS = [name for name in progress.Progress.__slots__ if name != "fed_at"]  # that one is a turn's time
 
 
 class Replica:
@@ -142,7 +143,7 @@ class Replica:
             "status": group.status(),
             "verified": group.engine.verified_index,
             "election": group._election.due_at,
-            "progress": [repr([getattr(p, name) for name in p.__slots__]) for p in followers.values()],
+            "progress": [repr([getattr(p, name) for name in PROGRESS]) for p in followers.values()],
             "applied": self.tape.items,
             "noted": self.driver.committed.get(GROUP),
         }
@@ -171,7 +172,7 @@ class Events:
     def _choose(self) -> Callable[[], None]:
         weights = {self._peer_leads: 2, self._lead: 1.5, self._repeat: 6, self._fill_disk: 3}
         if self._group.leadership is not None:
-            weights |= {self._propose: 25, self._reply: 50, self._reconnect: 1, self._transfer: 1}
+            weights |= {self._propose: 25, self._reply: 50, self._reconnect: 1, self._transfer: 5}
         elif self._log and self._term == self._group.term:
             weights |= {self._append: 50, self._notice: 8}
         return self._rng.choices(list(weights), list(weights.values()))[0]
@@ -240,7 +241,8 @@ class Events:
     def _reply(self) -> None:
         rng, peer = self._rng, self._rng.choice(PEERS)
         follower = self._group.leadership.followers[peer]
-        index = rng.randint(max(1, follower.match - 1), min(follower.next, self._group.journal.last_index))
+        last = min(follower.next, self._group.journal.last_index)
+        index = rng.choice((last, rng.randint(max(1, follower.match - 1), last)))
         self._deliver(peer, RaftMessage(GROUP, self._group.term, AppendReply(rng.random() < 0.93, index)))
 
     def _reconnect(self) -> None:
@@ -263,6 +265,8 @@ class Events:
 def test_the_short_paths_give_the_same_as_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """After each turn: the log, WAL records, indexes, progress, applied entries, and messages with LSNs."""
     monkeypatch.setattr(progress, "MESSAGES_IN_FLIGHT_MAX", 2)  # so that replies release waiting entries
+    # Any turn may end a spare follower's wait, and the general path has more turns.
+    monkeypatch.setattr(replication, "SPARE_EVERY", 0.0)
     taken: Counter[tuple[type, bool]] = Counter()
     truncations = applied = 0
 

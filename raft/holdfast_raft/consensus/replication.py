@@ -61,13 +61,13 @@ class Replication:
         """Sends every follower what it may receive now. What has to wait follows when the group pauses."""
         group, now = self._group, self._node.clock.monotonic()
         last_index, commit_index = group.journal.last_index, group.engine.commit_index
-        is_current = True
+        is_current, is_holding = True, False
         for peer, progress in leadership.followers.items():
             if progress.phase is not _REPLICATE:
                 self._feed(peer, progress)
             elif progress.next <= last_index:
                 if progress.is_spare and now < progress.fed_at + SPARE_EVERY:
-                    is_current = False
+                    is_current, is_holding = False, True
                 else:
                     progress.fed_at = now
                     self._feed(peer, progress)
@@ -76,7 +76,7 @@ class Replication:
         is_busy, self._append = has_committed or self._append is not None, None
         if is_current:
             self._node.commits.cancel(group.id)
-        elif is_busy:
+        elif is_busy or is_holding:
             self._node.commits.announce_later(group.id, self.send_commit_to_all)
 
     def _feed(self, peer: int, progress: Progress) -> None:

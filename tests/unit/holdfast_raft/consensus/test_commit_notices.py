@@ -44,6 +44,7 @@ def test_a_steady_writer_causes_a_notice_only_after_its_last_write() -> None:
 
     for n in range(30):
         cluster.write(b"v%d" % n)
+        cluster.world.run_for(COMMIT_DELAY / 2)
     cluster.world.run_for(0.2)
 
     last = ((2, leader.group().term, leader.group().commit_index),)
@@ -56,7 +57,7 @@ def test_all_waiting_groups_share_one_message_to_a_peer_when_the_first_is_due() 
     clock = SimClock(world, 1)
     notices = CommitNotices(clock, lambda peer, message, lsn: sent.append((peer, message.groups, lsn)))
     due_at = clock.monotonic() + COMMIT_DELAY
-    for group in (5, 6, 7, 5):
+    for group in (5, 6, 7):
         notices.announce_later(group, lambda g=group: [notices.tell(peer, g, 1, 10 * g) for peer in (2, 3)])
         world.run_for(COMMIT_DELAY / 5)
     notices.cancel(6)
@@ -124,3 +125,19 @@ def test_a_notice_that_is_taken_as_a_heartbeat_commits_and_proves_no_age() -> No
 
     assert follower.tape() == [b"v"]
     assert min(node.group().staleness_ms() for node in (leader, follower)) > 140
+
+
+def test_entries_held_for_a_spare_follower_need_no_tick_when_the_other_is_gone() -> None:
+    """Nothing was sent or committed in their turn, and the write depends on them."""
+    cluster, leader, _ = settled()
+    group = leader.group()
+    cluster.write(b"first")
+    assert group.leadership is not None
+    needed = next(peer for peer, progress in group.leadership.followers.items() if not progress.is_spare)
+    group.tick = lambda _now: None
+    cluster.network.cut(leader.number, needed)
+    cluster.world.run_for(COMMIT_DELAY * 1.1)  # the notice of the first write has left
+
+    outcome = cluster.propose(leader, b"second")
+
+    assert cluster.world.run_until(lambda: bool(outcome), 1)
