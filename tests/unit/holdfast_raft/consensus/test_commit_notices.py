@@ -39,6 +39,7 @@ def take(node: SimNode, sender: int, message: PeerMessage) -> None:
 
 
 def test_a_steady_writer_causes_a_notice_only_after_its_last_write() -> None:
+    """Each append carries the commit index of the write before."""
     cluster, leader, _ = settled()
     sent = watch(cluster)
 
@@ -53,6 +54,7 @@ def test_a_steady_writer_causes_a_notice_only_after_its_last_write() -> None:
 
 
 def test_all_waiting_groups_share_one_message_to_a_peer_when_the_first_is_due() -> None:
+    """A cancelled group is left out."""
     world, sent = World(1), []
     clock = SimClock(world, 1)
     notices = CommitNotices(clock, lambda peer, message, lsn: sent.append((peer, message.groups, lsn)))

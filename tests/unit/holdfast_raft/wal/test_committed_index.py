@@ -161,6 +161,7 @@ def test_a_failed_sync_ends_only_the_use_of_this_file(disk):
 
 
 def test_one_write_stores_several_groups_and_keeps_those_between_them(disk):
+    """The write covers the slots in between, so it must repeat their content."""
     notes = CommittedIndexes.open(disk, WAL)
     for group in (2, 3, 4):
         store(notes, group, 10, 1, 0)
