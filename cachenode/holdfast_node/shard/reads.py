@@ -187,7 +187,7 @@ class Reads:
             self._under_way.add(read)
             self._waiting.append(read)
             if len(self._waiting) == 1:
-                self._shard.request_turn()
+                self._shard.driver.call_in_turn(self._start_barrier)
         elif level is Level.SESSION and token is not None:
             self._read_session(read, token)
         else:
@@ -205,10 +205,8 @@ class Reads:
             return self._recovering()
         return None
 
-    def turn(self) -> None:
+    def _start_barrier(self) -> None:
         """Starts one barrier for all reads that arrived since the last turn."""
-        if not self._waiting:
-            return
         batch, self._waiting = self._waiting, []
         batch = [read for read in batch if not read.settled]
         if batch:

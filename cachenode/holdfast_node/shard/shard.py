@@ -392,7 +392,6 @@ class Shard:
         self._leader_tasks.received(data)
 
     def turn(self) -> None:
-        self._reads.turn()
         self.hub.turn()
         self._writes.turn(may_stamp=self._leader_tasks.turn())
 

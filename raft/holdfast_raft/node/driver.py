@@ -303,6 +303,12 @@ class Driver:
         if when < self._timer_at and not self._turn_soon and not self._in_turn:
             self._arm()
 
+    def call_in_turn(self, act: Callable[[], None]) -> None:
+        """Runs `act` at the start of the next turn. That costs less than a turn of a group."""
+        self._events.append(act)
+        if not self._in_turn:
+            self.wake_soon()
+
     def call_later(self, delay: float, act: Callable[[], None]) -> None:
         self.call_at(self.clock.monotonic() + delay, act)
 
@@ -431,13 +437,12 @@ class Driver:
 
     def _run_groups(self) -> None:
         """Runs the groups with work once. Groups that are marked by this run in the next turn."""
-        marked, self._marked = self._marked, {}
+        marked, log_marked, self._marked, self._log_marked = self._marked, self._log_marked, {}, {}
         for group in marked.values():
-            self._log_marked.pop(group.id, None)
             group.turn()
-        marked, self._log_marked = self._log_marked, {}
-        for group in marked.values():
-            group.advance()
+        for number, group in log_marked.items():
+            if number not in marked:
+                group.advance()
 
     def _tick(self, now: float) -> None:
         self._tick_put_off = False
@@ -462,7 +467,7 @@ class Driver:
         due = min(self._next_tick, self._wal_sync.mark_at, self.barriers.next_late_at, self.commits.due_at)
         if self._timers and self._timers[0][0] < due:
             due = self._timers[0][0]
-        if self._marked or self._log_marked or self.barriers.has_waiting:
+        if self._marked or self._log_marked or self._events or self.barriers.has_waiting:
             self.wake_soon()
             return
         if due >= self._timer_at and self._cancel_timer is not None:  # an empty turn is rarer than a change

@@ -72,6 +72,8 @@ async def greeted(folder):
 
 
 def test_an_answered_handshake_does_not_wait_behind_new_ones_again(tmp_path) -> None:
+    """Its client would give up meanwhile."""
+
     async def scenario() -> None:
         port, connection, wire = await greeted(tmp_path)
         assert wire.written
