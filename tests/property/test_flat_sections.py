@@ -41,6 +41,7 @@ def compare(rng, taken):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_both_paths_give_the_same(seed):
+    """Answers and stored bytes, over random patches."""
     rng, taken = random.Random(seed), Counter()
     for _ in range(40):
         compare(rng, taken)
@@ -55,6 +56,7 @@ def test_both_paths_give_the_same(seed):
     ],
 )
 def test_a_flat_section_keeps_its_limits(full, problem):
+    """Of fields and of bytes."""
     document = Document("d", b"", 0, 1)
     document.patch("reported", full, replace=False)
     stored = Document("d", document.encoded(), 1, 1).record.reported
