@@ -53,7 +53,7 @@ async def leaders(home: Path) -> AsyncIterator[list[Shard]]:
         while len(led := [each for each in shards if each.is_leader and each.state.level]) < SHARDS:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         gc.freeze()
-        gc.set_threshold(20_000)  # as a node does
+        gc.set_threshold(10_000, 0, 1200)  # as a node does
         yield led
 
 

@@ -26,7 +26,7 @@ METHOD = (
     " by pair. Rows with a peer are closed loop; mixed-36k is open loop and measures latency from the time at"
     " which a request was due. One Go program makes the calls of the unary and secured rows, and all calls"
     " of etcd, over up to 16 connections to a server. The unary rows of a round share its cluster. Our"
-    " generators collect cyclic garbage every 100 000 objects, nodes every 20 000."
+    " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
 )
 
 

@@ -35,11 +35,11 @@ _FLAGS = {
     "peer_port": "port for the other nodes; default: the gRPC port + 10000",
 }
 
-GC_OBJECTS = 20_000
+GC_OBJECTS = 10_000
 """Allocations minus deallocations that trigger a collection of the youngest generation."""
-GC_YOUNG, GC_MIDDLE = 5, 200
-"""How many collections of a generation trigger one of the next. The oldest generation is expensive: scanning
-400 000 objects took 30 to 50 ms during a load of a million keys."""
+GC_YOUNG, GC_MIDDLE = 0, 1200
+"""How many collections of a generation trigger one of the next. A collection stops the node for up to
+0.5 us an object. So the middle generation stays small, and the oldest is scanned rarely."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -24,12 +24,18 @@ puts = st.builds(
     st.booleans(),
     st.sampled_from([False, False, False, True]),
 )
+revisions = st.integers(0, 4)
+writes = st.one_of(
+    st.fixed_dictionaries({"put": puts}),
+    st.fixed_dictionaries({"put": st.builds(pb.Put, value=st.binary(max_size=60), if_revision=revisions)}),
+    st.fixed_dictionaries({"compare_and_set": st.builds(pb.CompareAndSet, revision=revisions)}),
+)
 steps = st.lists(
     st.tuples(
         st.sampled_from(SESSIONS),
         st.integers(1, 12),  # sequence: repeats and reuse happen
         st.sampled_from([b"k1", b"k2", b"k3"]),
-        puts,
+        writes,
         st.integers(0, 30),  # ms that pass
         st.booleans(),  # an image is alive
     ),
@@ -43,7 +49,7 @@ def one_by_one(_space, _sessions, session, ops, otherwise):
 
 @given(steps, st.sampled_from([400, 1 << 30]))
 def test_both_paths_give_the_same_state_results_and_events(
-    given_steps: list[tuple[bytes, int, bytes, pb.Put, int, bool]], budget: int
+    given_steps: list[tuple[bytes, int, bytes, dict, int, bool]], budget: int
 ) -> None:
     """Also the same digest and counts, with conditions, deadlines, repeats and images."""
     short, general = State(), State()
@@ -52,9 +58,9 @@ def test_both_paths_give_the_same_state_results_and_events(
         state.keep_events = True
         state.apply(policy)
     stamp = STAMP
-    for session, sequence, key, put, passes, frozen in given_steps:
+    for session, sequence, key, write, passes, frozen in given_steps:
         stamp += passes
-        operation = pb.Operation(sequence=sequence, key=key, not_after_ms=STAMP + 60_000, put=put)
+        operation = pb.Operation(sequence=sequence, key=key, not_after_ms=STAMP + 60_000, **write)
         entry = encode_batch(stamp, [Run(session, 0, [operation.SerializeToString()])])
         images = [state.freeze() for state in (short, general)] if frozen else []
         said = short.apply(entry)

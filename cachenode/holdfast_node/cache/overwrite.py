@@ -1,9 +1,10 @@
 """A fast path for the most frequent write: overwriting a value within a session.
 
-`overwrites` does exactly what the general path does (State._apply_once with operations.write), for puts
-without conditions, deadline or return_previous on keys that exist without a deadline. All other operations of
-the run go to the general path, in their order. The function accesses the internals of buckets, history and
-sessions directly, because the calls between them cost more than the work itself (docs/measurements.md).
+`overwrites` does exactly what the general path does (State._apply_once with operations.write), for a put or a
+compare-and-set of a key that exists without a deadline. The write may have a revision as its condition, but
+no other option. All other operations of the run go to the general path, in their order. The function accesses
+the internals of buckets, history and sessions directly, because the calls between them cost more than the
+work itself (docs/measurements.md).
 
 tests/property/test_overwrite.py checks that both paths give the same results.
 """
@@ -18,7 +19,7 @@ from holdfast_node.cache.keyspace.bucket import HEADER
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import NO_REVISION, PUT, Op
+from holdfast_node.cache.op import COMPARE_AND_SET, NO_REVISION, PUT, Op
 from holdfast_node.cache.results import OpResult, success
 from holdfast_node.cache.sessions import Session, Sessions
 from holdfast_node.limits import (
@@ -61,9 +62,8 @@ def overwrites(
         # One slice costs less than ten look-ups of named fields.
         sequence, kind, key, not_after, check, value, ttl_ms, if_revision, presence, return_previous = op[:10]
         if (
-            kind == PUT
+            (kind == PUT or kind == COMPARE_AND_SET)  # noqa: PLR1714 - a set takes longer
             and not (ttl_ms or presence or return_previous or session.shared)
-            and if_revision == NO_REVISION
             and stamp_ms <= not_after <= latest
             and sequence >= mark
             and sequence not in session.applied
@@ -72,11 +72,12 @@ def overwrites(
             bucket = row[bisect_right(starts, key) - 1]
             old = bucket.records.get(key)
             if old is not None and not bucket.shared:
-                recency, _, deadline_ms = _unpack(old)
+                recency, present, deadline_ms = _unpack(old)
                 revision = space.revision + 1
                 record = _pack(recency + 1 if recency < RECENCY_MAX else RECENCY_MAX, revision, 0) + value
                 growth = len(record) - len(old)
-                if not deadline_ms and (growth <= 0 or buckets.byte_count + growth <= budget_bytes):
+                holds = if_revision in (NO_REVISION, present)
+                if holds and not deadline_ms and (growth <= 0 or buckets.byte_count + growth <= budget_bytes):
                     bucket.records[key] = record
                     if growth:
                         bucket.bytes += growth

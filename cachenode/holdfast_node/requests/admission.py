@@ -31,8 +31,10 @@ A busy node must stay well below this. Otherwise batches pile up, and all other 
 """
 SLOW_MAX: Final = 256
 """With this many such calls for one shard, its new ones are refused: their retries would fill the node."""
-WAITING_MAX: Final = 20_000
+WAITING_MAX: Final = 40_000
 """A refusal costs half as much as a Sync, so a call waits if its deadline allows it."""
+ARRIVAL_SHARE: Final = 0.4
+"""Of the time of a call, to read it. A fleet that arrives slows the batches down, but only for a while."""
 RETURN_S_MIN, RETURN_S_MAX = 0.25, 600.0
 CALM_S: Final = 10.0
 """After this long without a full batch, the times that were given out are forgotten."""
@@ -119,6 +121,7 @@ class Queue:
         self._timer: asyncio.Handle | None = None  # None: idle
         self._call_s = 0.0005  # a moving average over full batches
         self._full_at = 0.0
+        self._arrivals = 0  # since the batch began
         self._times = ReturnTimes(now)
         self._is_full = False
 
@@ -127,6 +130,7 @@ class Queue:
 
         reserves: the refusal reserves a time to return; otherwise it names a short one.
         """
+        self._arrivals += 1
         patience_s = limits.WAIT_SHARE * (ticket.call.deadline - self._now())
         room = min(WAITING_MAX, max(BATCH_MAX, patience_s / self._call_s))
         if len(self._waiting) > room or self._started[ticket.group] >= SLOW_MAX:
@@ -157,7 +161,7 @@ class Queue:
 
     def _start(self) -> None:
         stuck, now = {ticket.group for ticket in self._overdue}, self._now()
-        for _ in range(min(len(self._waiting), 4 * BATCH_MAX)):  # refusals take time too
+        for _ in range(min(len(self._waiting), 2 * BATCH_MAX)):  # refusals take time too
             ticket = self._waiting.popleft()
             call = ticket.call
             if call.is_over:
@@ -175,7 +179,7 @@ class Queue:
         if self._is_full:
             if now - self._full_at > CALM_S:
                 self._times.reserved_until = 0.0
-            self._full_at = now
+            self._full_at, self._arrivals = now, 0
         if self._working:
             self._timer = self._loop.call_later(BATCH_S_MAX, self._end)
         else:
@@ -188,7 +192,8 @@ class Queue:
         self._working.clear()
         if self._is_full:
             took_s = min(self._now() - self._full_at, BATCH_S_MAX)  # more was a pause of the process
-            self._call_s += (took_s / BATCH_MAX - self._call_s) / 16
+            calls = BATCH_MAX + ARRIVAL_SHARE * max(0, self._arrivals - BATCH_MAX)
+            self._call_s += (took_s / calls - self._call_s) / 16
         self._timer = self._loop.call_soon(self._start)
 
     def _refusal(self) -> HoldfastError:

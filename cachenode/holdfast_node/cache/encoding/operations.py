@@ -316,7 +316,8 @@ def _decode_compare_and_set(sequence: int, message: pb.Operation, data: bytes, u
     check_known("compare_and_set", part)
     value = checked_value("compare_and_set.value", part.value)
     ttl_ms = checked_ttl("compare_and_set.ttl_ms", part.ttl_ms)
-    return Op(sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision)
+    head = sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision
+    return _new(Op, head + _AFTER_VALUE[2:])
 
 
 def _decode_increment(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
