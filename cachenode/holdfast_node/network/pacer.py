@@ -28,9 +28,11 @@ def in_steps(items: list[_T], act: Callable[[_T], None]) -> None:
 class Pacer:
     """One kind of input. has_time: it may be handled now; then call `spend`."""
 
-    __slots__ = ("_is_scheduled", "_loop", "_pass_s", "_spent_s", "_waiting", "has_time")
+    __slots__ = ("_is_scheduled", "_loop", "_pass_s", "_rest_passes", "_spent_s", "_waiting", "has_time")
 
-    def __init__(self, pass_s: float) -> None:
+    def __init__(self, pass_s: float, rest_passes: int = 0) -> None:
+        """rest_passes: left to others after the time is used up. One of their calls needs several passes."""
+        self._rest_passes = rest_passes
         self.has_time = True
         self._loop = asyncio.get_running_loop()
         self._pass_s = pass_s
@@ -62,9 +64,12 @@ class Pacer:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._loop.call_soon(self._next_pass)
+            self._loop.call_soon(self._next_pass, 0 if self.has_time else self._rest_passes)
 
-    def _next_pass(self) -> None:
+    def _next_pass(self, rest: int) -> None:
+        if rest:
+            self._loop.call_soon(self._next_pass, rest - 1)
+            return
         self._is_scheduled, began = False, perf_counter()
         try:
             while self._waiting and perf_counter() - began < self._pass_s:

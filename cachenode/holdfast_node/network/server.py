@@ -45,6 +45,8 @@ SILENT_SHARE: Final = 0.5
 """With this share of the connections in use, new silent ones replace old ones."""
 REQUESTS_S, HANDSHAKES_S, DEVICES_S = 0.005, 0.002, 0.002
 """The time of each pass of the event loop for these kinds of input."""
+REST_PASSES: Final = 6
+"""Handshakes and devices leave this many passes to others. A pass without work takes some microseconds."""
 DRAIN_S: Final = 1.0
 """At shutdown: how long unary calls are still served."""
 GRACE_S: Final = 0.5
@@ -100,7 +102,7 @@ class Server:
             untaken=Untaken(),
             methods=methods,
             pacer=Pacer(REQUESTS_S),
-            handshake_pacer=Pacer(HANDSHAKES_S),
+            handshake_pacer=Pacer(HANDSHAKES_S, REST_PASSES),
             direct=direct if config.direct else None,
         )
         self._listen(_bind(host, number, "gRPC"), main)
@@ -110,8 +112,8 @@ class Server:
             devices = dataclasses.replace(
                 main,
                 methods=for_devices,
-                pacer=Pacer(DEVICES_S),
-                handshake_pacer=Pacer(HANDSHAKES_S),
+                pacer=Pacer(DEVICES_S, REST_PASSES),
+                handshake_pacer=Pacer(HANDSHAKES_S, REST_PASSES),
                 direct=None,
                 message_bytes_max=limits.DEVICE_MESSAGE_BYTES_MAX,
                 window_bytes=64 * limits.KIB,
