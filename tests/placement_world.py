@@ -8,7 +8,7 @@ from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.policies.planner import PlanningRound, Proposal, propose
-from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad, ShardLoad
+from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.state import PlacementState
 
 HOUR_MS = 3_600_000
@@ -20,6 +20,7 @@ class World:
     def __init__(self, nodes: list[Node], namespaces: list[Namespace], shards: list[ShardRow]) -> None:
         self.state = PlacementState()
         self.now_ms = HOUR_MS
+        self.memory = NO_MEMORY
         placement = tuple(node.id for node in nodes[:3])
         done = self.state.apply(c.Bootstrap(tuple(nodes), tuple(namespaces), tuple(shards), placement))
         assert isinstance(done, Answer), done
@@ -30,10 +31,10 @@ class World:
     def loads(self) -> Loads:
         row = self.state.placement
         leader = next((node for node in row.replicas if self.nodes.get(node, NodeLoad()).is_up), 0)
-        return Loads(self.nodes, {row.group: ShardLoad(leader=leader)} | self.shards)
+        return Loads(dict(self.nodes), {row.group: ShardLoad(leader=leader)} | self.shards)
 
     def propose(self) -> PlanningRound:
-        return propose(self.state, self.loads, self.now_ms)
+        return propose(self.state, self.loads, self.now_ms, self.memory)
 
     def carry_out(self, proposal: Proposal) -> Plan | None:
         """Carries out a proposal. Returns its plan, if it has one."""

@@ -76,6 +76,7 @@ class Report(NamedTuple):
     disk_full: bool = False
     program_level: int = 0
     stored_level: int = 0
+    spare_cpu_percent: int | None = None
 
 
 class SealOrder(NamedTuple):
@@ -264,6 +265,7 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             disk_full=message.disk_full,
             program_level=message.program_level,
             stored_level=message.stored_level,
+            spare_cpu_percent=message.spare_cpu_percent,
         )
         return pb.NodeMessage(report=report)
     if isinstance(message, ClusterMetadata):
@@ -387,6 +389,7 @@ def _read_report(message: pb.Report) -> Report:
         message.disk_full,
         message.program_level,
         message.stored_level,
+        message.spare_cpu_percent if message.HasField("spare_cpu_percent") else None,
     )
 
 

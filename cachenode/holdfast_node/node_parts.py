@@ -40,6 +40,7 @@ from holdfast_node.limits import PEER_PORT_ABOVE
 from holdfast_node.monitoring import health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.pages import Page
+from holdfast_node.monitoring.spare_cpu import SpareCpu
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
@@ -114,7 +115,7 @@ class NodeParts:
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(stored, fatal)
-        self._figures = LoadFigures(self._clock.monotonic)
+        self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
         self._core = NodeCore(

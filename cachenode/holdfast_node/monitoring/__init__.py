@@ -1,1 +1,1 @@
-"""What operators and probes fetch from a node: metrics and health over HTTP."""
+"""Watches a node: its metrics and health for operators and probes over HTTP, and the CPU left on its host."""

@@ -9,6 +9,7 @@ What follows from the figures: placement/policies/planner.py.
 from __future__ import annotations
 
 import time
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -27,25 +28,40 @@ class LoadFigures:
     """See the module docstring. An agent.Figures."""
 
     def __init__(
-        self, monotonic: Callable[[], float], cpu_seconds: Callable[[], float] = time.process_time
+        self,
+        monotonic: Callable[[], float],
+        spare_cpu: Callable[[float], int | None],
+        cpu_seconds: Callable[[], float] = time.process_time,
     ) -> None:
+        """spare_cpu: is given the time, and returns the spare CPU since its last call."""
+        self._spare_cpu = spare_cpu
         self._monotonic = monotonic
         self._cpu_seconds = cpu_seconds
         self._at = monotonic()
         self._cpu = cpu_seconds()
         self._busy = 0
+        self._spare: int | None = None
         # (time, operations at that time). Weak keys: both tables forget removed replicas.
         self._seen: WeakKeyDictionary[Shard, tuple[float, int]] = WeakKeyDictionary()
         self._cached: WeakKeyDictionary[Shard, tuple[float, dict[str, Any]]] = WeakKeyDictionary()
 
     def busy_percent(self) -> int:
         """Load of the node's loop, which uses one core, over the last second or so."""
+        self._measure()
+        return self._busy
+
+    def spare_cpu_percent(self) -> int | None:
+        """How much more of a core the node could have got in the same time; None: unknown."""
+        self._measure()
+        return self._spare
+
+    def _measure(self) -> None:
         now = self._monotonic()
         if now - self._at >= 1.0:
             cpu = self._cpu_seconds()
             self._busy = min(100, int(100 * (cpu - self._cpu) / (now - self._at)))
             self._at, self._cpu = now, cpu
-        return self._busy
+            self._spare = self._spare_cpu(now)
 
     def shard_load(self, shard: Shard) -> dict[str, Any]:
         """operations_per_s, middle, middle_by_load and hot_key of a shard that is led here."""
@@ -77,5 +93,7 @@ def _halves(shard: Shard) -> tuple[bytes, bytes]:
     key, times = Counter(samples).most_common(1)[0]
     if times > HOT_SHARE * len(samples):
         return b"", key
+    # The middle key may be a frequent one. It goes to the side that leaves the halves more even.
     middle = samples[len(samples) // 2]
-    return (middle if middle > samples[0] else b""), b""
+    cuts = bisect_left(samples, middle), bisect_right(samples, middle)
+    return samples[min(cuts, key=lambda cut: abs(2 * cut - len(samples)))], b""

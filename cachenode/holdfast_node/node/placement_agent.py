@@ -48,6 +48,7 @@ class Figures(Protocol):
     """The load of the node; load_figures.LoadFigures."""
 
     def busy_percent(self) -> int: ...
+    def spare_cpu_percent(self) -> int | None: ...
     def shard_load(self, shard: Shard) -> dict[str, Any]:
         """operations_per_s, middle, middle_by_load and hot_key of a shard that is led here."""
         ...
@@ -156,6 +157,7 @@ class PlacementAgent:
             self._driver.disk_is_full(),
             LEVEL_MAX,
             self._levels.stored_level,
+            self._figures.spare_cpu_percent(),
         )
 
     def _replica(self, replica: LocalReplica) -> ReplicaReport:

@@ -41,7 +41,7 @@ from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, Star
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose
-from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad, ShardLoad
+from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.replica import PlacementReplica
 
 logger = logging.getLogger(__name__)
@@ -75,6 +75,7 @@ class PlacementController:
         last_reports: the latest report of each node.
         led_since: when this leadership began; None: it does not lead.
         progress: what each open plan waits for, for the operator.
+        memory: of the planner's last round in this leadership.
     """
 
     def __init__(
@@ -103,6 +104,7 @@ class PlacementController:
         self._has_stopped = False
         self.led_since: float | None = None
         self.progress: dict[int, str] = {}
+        self.memory = NO_MEMORY
         self._ordered: dict[tuple[int, type[Order], Order], float] = {}
         self._metadata_sent: dict[int, tuple[int, float]] = {}
         self._advancing: set[int] = set()
@@ -154,6 +156,7 @@ class PlacementController:
             self._recording.clear()
             self._merge_sealed_since.clear()
             self.progress.clear()
+            self.memory = NO_MEMORY
             return
         if self.led_since is None:
             self.led_since = now
@@ -260,7 +263,8 @@ class PlacementController:
         if self._starting:
             return
         when_ms, loads = self._clock.wall_ms(), self.loads()
-        planned = propose(self.replica.state, loads, when_ms)
+        planned = propose(self.replica.state, loads, when_ms, self.memory)
+        self.memory = planned.memory
         commands: list[Command] = [CancelPlan(plan, why, when_ms) for plan, why in planned.cancels]
         for proposal in planned.proposals:
             if proposal.shape is not None:
@@ -360,6 +364,7 @@ class PlacementController:
                 last.report.busy_percent,
                 held.get(number, 0),
                 last.report.disk_full,
+                last.report.spare_cpu_percent,
             )
             for number, last in self.last_reports.items()
         }

@@ -152,6 +152,7 @@ class Report(_message.Message):
     DISK_FULL_FIELD_NUMBER: _builtins.int
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     STORED_LEVEL_FIELD_NUMBER: _builtins.int
+    SPARE_CPU_PERCENT_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -161,6 +162,10 @@ class Report(_message.Message):
     program_level: _builtins.int
     """The highest feature level that its program knows, and the one that its data directory demands of a program."""
     stored_level: _builtins.int
+    spare_cpu_percent: _builtins.int
+    """How much more CPU its host and its control groups could give it, in percent of one core. Absent: unknown.
+    It needs no feature level: reports are not stored, and older programs ignore the field.
+    """
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     @_builtins.property
@@ -176,12 +181,15 @@ class Report(_message.Message):
         disk_full: _builtins.bool = ...,
         program_level: _builtins.int = ...,
         stored_level: _builtins.int = ...,
+        spare_cpu_percent: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "program_level", b"program_level", "replicas", b"replicas", "stored_level", b"stored_level"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "program_level", b"program_level", "replicas", b"replicas", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
+    _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__spare_cpu_percent) -> _WhichOneofReturnType__spare_cpu_percent | None: ...
 
 Global___Report: _TypeAlias = Report  # noqa: Y015
 

@@ -36,6 +36,9 @@ class Quiet:
     def busy_percent(self) -> int:
         return 0
 
+    def spare_cpu_percent(self) -> int | None:
+        return None
+
     def shard_load(self, shard: Shard) -> dict[str, Any]:
         return {}
 

@@ -88,6 +88,14 @@ def test_a_report_is_decoded_as_it_was_encoded() -> None:
     assert node_messages.decode(node_messages.encode(Report(1, 0, ()))) == Report(1, 0, ())
 
 
+@pytest.mark.parametrize("spare", [None, 0, 350])
+def test_no_spare_cpu_differs_from_an_unknown_one(spare: int | None) -> None:
+    """Older programs do not send the field."""
+    report = Report(1, 0, (), spare_cpu_percent=spare)
+
+    assert node_messages.decode(node_messages.encode(report)) == report
+
+
 def test_metadata_is_decoded_as_it_was_encoded() -> None:
     """Map, nodes and namespaces."""
     read = node_messages.decode(node_messages.encode(METADATA))

@@ -7,20 +7,21 @@ possible: a node holds a shard at most once, and a zone holds as many copies as 
 
 Leaders: transfers leaderships, and moves a leading replica only if no transfer helps and the bytes stay
 balanced. Each step takes a leadership from a node that leads at least two more than another, relative to
-their shares. So this ends too.
+their shares. So this ends too. A hot shard stays with its leader if it would overload the next one.
 
 Zones and hosts: node_choice.py.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from holdfast_node.placement.cluster import Node, Policy, ids
 from holdfast_node.placement.policies.node_choice import crowding
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
+from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S
 
 EXTREMES = 8
 """Number of nodes considered at each end in the search for a move: a bound for large clusters."""
@@ -225,9 +226,14 @@ def _transfer_path(
     """The shortest chain of transfers from a node that leads too many shards to one that leads too few."""
     over, allowed = _over(cluster, leads, wanted)
     edges: dict[int, list[tuple[int, int]]] = {node: [] for node in leads}
+    served = _served(cluster)
     for shard in cluster.ordered():
         if shard.may_be_planned and shard.leader in edges:
-            edges[shard.leader] += [(shard.row.group, n) for n in shard.replicas if n != shard.leader]
+            edges[shard.leader] += [
+                (shard.row.group, n)
+                for n in shard.replicas
+                if n != shard.leader and not _overloads(cluster, served, shard, n)
+            ]
     for start in sorted(over, key=lambda n: (-over[n], n)):
         if over[start] <= 0:
             break
@@ -238,6 +244,26 @@ def _transfer_path(
         if found:
             return found
     return []
+
+
+def _served(cluster: ProjectedCluster) -> Counter[int]:
+    """The operations/s of the shards that each node reports to lead."""
+    served: Counter[int] = Counter()
+    for load in cluster.loads.shards.values():
+        served[load.leader] += load.ops_per_s
+    return served
+
+
+def _overloads(cluster: ProjectedCluster, served: Counter[int], shard: ProjectedShard, node: int) -> bool:
+    """Whether leading the shard would make the node busy, and busier than its leader is now.
+
+    Such a step would lower the rate, and take back what a split by load has gained.
+    """
+    if shard.ops_per_s < HOT_OPS_PER_S:
+        return False
+    giver = cluster.loads.node(shard.leader).busy_percent
+    work = giver * shard.ops_per_s / max(served[shard.leader], shard.ops_per_s)
+    return cluster.loads.node(node).busy_percent + work > max(giver, cluster.planning.busy_percent)
 
 
 def _over(
@@ -257,12 +283,12 @@ def _move_leading_replica(
     if all(abs(over[n]) < allowed[n] for n in over):
         cluster.explain_idle(policy, "leaders are balanced")
         return
-    held = {share.node: share for share in byte_shares(cluster)}
+    held, served = {share.node: share for share in byte_shares(cluster)}, _served(cluster)
     for start in sorted(over, key=lambda n: (-over[n], n)):
         for end in sorted(over, key=lambda n: (over[n], n)):
             if over[start] - over[end] <= 1 or not _is_off(over, allowed, start, end):
                 continue
-            group = _movable(cluster, held, start, end)
+            group = _movable(cluster, held, served, start, end)
             if not group:
                 continue
             if cluster.is_full(policy):
@@ -271,10 +297,12 @@ def _move_leading_replica(
             why = f"node {start} leads {leads[start]} shards, node {end} leads {leads[end]}"
             cluster.move(policy, group, (end, *(n for n in replicas if n != end)), why)
             return
-    cluster.explain_idle(policy, "leaders are as balanced as bytes and zones allow now")
+    cluster.explain_idle(policy, "leaders are as balanced as bytes, zones and load allow now")
 
 
-def _movable(cluster: ProjectedCluster, held: Mapping[int, Share], start: int, end: int) -> int:
+def _movable(
+    cluster: ProjectedCluster, held: Mapping[int, Share], served: Counter[int], start: int, end: int
+) -> int:
     """The smallest shard that `start` leads and whose replica can move to `end`; 0: none."""
     limit, nodes = skew_limit(cluster), cluster.content.nodes
     if start not in held or end not in held or cluster.loads.node(end).disk_full:
@@ -291,7 +319,7 @@ def _movable(cluster: ProjectedCluster, held: Mapping[int, Share], start: int, e
             continue
         swapped = [end if node == start else node for node in shard.replicas]
         better = crowding(nodes, swapped) <= crowding(nodes, shard.replicas)
-        if better and cluster.may_take(end, size):
+        if better and cluster.may_take(end, size) and not _overloads(cluster, served, shard, end):
             return shard.row.group
     return 0
 

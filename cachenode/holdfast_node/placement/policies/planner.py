@@ -1,9 +1,9 @@
 """Runs the policies: what they would do now, and why they do not do more.
 
-Pure: the replicated state and the reports in, proposals out. The controller runs it again after each round,
-because every proposal changes what the policies see. The order of the policies is their precedence: lost
-replicas first, then draining nodes, then splits and merges, then balance. Shapes that operators request:
-admin_plans.py. Whether a shape can become a plan: plans.shape_problem.
+Pure: the replicated state, the reports and the memory of the last round in, proposals out. The controller
+runs it again after each round, because every proposal changes what the policies see. The order of the
+policies is their precedence: lost replicas first, then draining nodes, then splits and merges, then balance.
+Shapes that operators request: admin_plans.py. Whether a shape can become a plan: plans.shape_problem.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from holdfast_node.placement.cluster import Policy
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.policies import balance, node_choice, replacement, split_and_merge
+from holdfast_node.placement.policies import balance, load_splits, node_choice, replacement, split_and_merge
 from holdfast_node.placement.policies.projection import ProjectedCluster, Proposal
-from holdfast_node.placement.policies.reported_loads import Loads
+from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, Memory
 
 __all__ = ["PlanningRound", "Proposal", "propose"]
 
@@ -23,7 +23,7 @@ _POLICIES: tuple[tuple[Policy, tuple[Callable[[ProjectedCluster], None], ...]], 
     (Policy.REPLACE, (replacement.replace,)),
     (Policy.DRAIN, (replacement.drain,)),
     (Policy.SPLIT_BY_SIZE, (split_and_merge.split_by_size,)),
-    (Policy.SPLIT_BY_LOAD, (split_and_merge.split_by_load,)),
+    (Policy.SPLIT_BY_LOAD, (load_splits.follow_trials, load_splits.split_by_load)),
     (Policy.MERGE, (split_and_merge.merge,)),
     (Policy.BALANCE, (node_choice.spread, balance.balance_bytes, balance.balance_leaders)),
 )
@@ -36,16 +36,18 @@ class PlanningRound(NamedTuple):
         proposals: in the order in which to carry them out. They do not conflict.
         idle: why no more is done, one line each for the operator, starting with the policy.
         cancels: (plan, why) of open plans that wait for a lost node.
+        memory: for the next round, if the proposals are carried out.
     """
 
     proposals: tuple[Proposal, ...]
     idle: tuple[str, ...]
     cancels: tuple[tuple[int, str], ...]
+    memory: Memory
 
 
-def propose(content: Content, loads: Loads, now_ms: int) -> PlanningRound:
+def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEMORY) -> PlanningRound:
     """Runs all policies that are not paused."""
-    cluster = ProjectedCluster(content, loads, now_ms)
+    cluster = ProjectedCluster(content, loads, now_ms, memory)
     paused = content.planning.paused
     for policy, parts in _POLICIES:
         if policy in paused:
@@ -54,4 +56,5 @@ def propose(content: Content, loads: Loads, now_ms: int) -> PlanningRound:
         for part in parts:
             part(cluster)
     cancels = () if Policy.REPLACE in paused else tuple(replacement.stuck_plans(cluster))
-    return PlanningRound(tuple(cluster.proposals), tuple(cluster.idle), cancels)
+    memory = Memory(cluster.recent, tuple(cluster.trials))
+    return PlanningRound(tuple(cluster.proposals), tuple(cluster.idle), cancels, memory)

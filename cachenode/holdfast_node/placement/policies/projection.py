@@ -19,7 +19,7 @@ from typing import NamedTuple
 from holdfast_node.placement.cluster import Node, Policy, ShardRow
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
-from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
+from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
 
 SHARD_BYTES = 64 * 1024
 """Added to the bytes of each shard, so that empty shards are distributed too."""
@@ -64,6 +64,10 @@ class ProjectedShard(NamedTuple):
         return SHARD_BYTES + (self.load.bytes if self.load is not None else 0)
 
     @property
+    def ops_per_s(self) -> int:
+        return self.load.ops_per_s if self.load is not None else 0
+
+    @property
     def may_be_planned(self) -> bool:
         """Whether a plan for it could start and finish."""
         return not self.is_taken and not self.is_settling and self.is_served
@@ -82,11 +86,16 @@ class ProjectedCluster:
         idle: why policies do nothing more, for the operator.
         shards: by group.
         placement: the placement group. It has replicas, but neither keys nor load.
+        recent: the loads of the last rounds, with this one.
+        earlier_trials, trials: those that the last round left, and those that this one leaves.
     """
 
-    def __init__(self, content: Content, loads: Loads, now_ms: int) -> None:
+    def __init__(self, content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEMORY) -> None:
         self.content = content
         self.loads = loads
+        self.recent = (*memory.recent, loads)[-ROUNDS:]
+        self.earlier_trials = memory.trials
+        self.trials: list[Trial] = []
         self.now_ms = now_ms
         self.planning = content.planning
         self.proposals: list[Proposal] = []

@@ -1,4 +1,7 @@
-"""The load of nodes and shards, from their latest reports. Never replicated."""
+"""The load of nodes and shards, from their latest reports, and what the planner remembers of it.
+
+Never replicated.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 Key = bytes
+
+HOT_OPS_PER_S = 500
+"""A shard with fewer operations/s is not the reason why its node is busy."""
+ROUNDS = 10
+"""Rounds of the planner whose loads it remembers. A round takes a second or more."""
 
 
 class NodeLoad(NamedTuple):
@@ -17,6 +25,7 @@ class NodeLoad(NamedTuple):
             placement leader has not waited long enough yet.
         busy_percent: load of its event loop.
         bytes: of its replicas.
+        spare_cpu_percent: how much more of a core it could get; None: it does not report that.
     """
 
     heard_ms_ago: int = 0
@@ -24,6 +33,7 @@ class NodeLoad(NamedTuple):
     busy_percent: int = 0
     bytes: int = 0
     disk_full: bool = False
+    spare_cpu_percent: int | None = None
 
     @property
     def is_up(self) -> bool:
@@ -64,3 +74,34 @@ class Loads(NamedTuple):
 
 
 _UNREPORTED = NodeLoad(down_ms=None)
+
+
+class Trial(NamedTuple):
+    """A split by load whose effect is not known yet.
+
+    Attributes:
+        group, why: the source and the reason of its plan.
+        leader, new_leader: of the source, and of the right half.
+        ops_per_s, busy_percent: of the source and its leader before the split.
+    """
+
+    group: int
+    why: str
+    leader: int
+    new_leader: int
+    ops_per_s: int
+    busy_percent: int
+
+
+class Memory(NamedTuple):
+    """What one round of the planner leaves to the next. A new placement leader starts without it.
+
+    Attributes:
+        recent: the loads of the last ROUNDS rounds, the latest last.
+    """
+
+    recent: tuple[Loads, ...] = ()
+    trials: tuple[Trial, ...] = ()
+
+
+NO_MEMORY = Memory()

@@ -1,12 +1,9 @@
-"""Splits shards that are too large or too busy, and merges small neighbours that are hardly used.
+"""Splits shards that are too large, and merges small neighbours that are hardly used.
 
-- A split by load is proposed only while one node's loop is busy and another's is not, for the hottest shard
-  that the busy node leads. The least busy of its nodes then leads one part. A single hot key cannot be split;
-  the planner reports it.
 - Neighbours on different nodes are merged in two steps: first the smaller one moves to the nodes of the
   other.
 - No merge within ten minutes of a split, and none across a cut that an operator requested.
-No policy splits inside a unit.
+No policy splits inside a unit. Splits of busy shards: load_splits.py.
 """
 
 from __future__ import annotations
@@ -18,11 +15,6 @@ from holdfast.keys import KeyRange
 from holdfast_node.config import SHARDS_MAX
 from holdfast_node.placement.cluster import Policy, ids
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
-
-LOAD_SPLIT_OPS_MIN = 500
-"""A shard with fewer operations/s is not the reason why its node is busy."""
-LOAD_SPLIT_REST_MS = 60_000
-"""Pause after a split, until the figures show its effect."""
 
 
 def split_by_size(cluster: ProjectedCluster) -> None:
@@ -45,14 +37,14 @@ def split_by_size(cluster: ProjectedCluster) -> None:
                 policy, f"shard {group} is large; its split waits for a leader, or for an open plan"
             )
             continue
-        key = _usable(cluster, shard, load.middle)
+        key = usable_cut(cluster, shard, load.middle)
         if not key:
             cluster.explain_idle(
                 policy,
                 f"shard {group} has {load.bytes} bytes and cannot be split: its keys belong to one unit",
             )
             continue
-        if cluster.is_full(policy) or _no_room(cluster, policy):
+        if cluster.is_full(policy) or no_room(cluster, policy):
             return
         why = f"{load.bytes} bytes, above {_limit(cluster, shard)}"
         cluster.split(policy, group, key, _least_leading(cluster, shard), why)
@@ -69,58 +61,7 @@ def _limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     return limit if namespace.eviction.evicts else min(limit, namespace.budget_bytes * 3 // 4)
 
 
-def split_by_load(cluster: ProjectedCluster) -> None:
-    """Splits the hottest shard of each busy node, while another node has capacity."""
-    policy, planning = Policy.SPLIT_BY_LOAD, cluster.planning
-    busy = {node.id: cluster.loads.node(node.id).busy_percent for node in cluster.participants()}
-    hot = sorted((n for n in busy if busy[n] > planning.busy_percent), key=lambda n: (-busy[n], n))
-    if not hot:
-        cluster.explain_idle(policy, f"no node is more than {planning.busy_percent} % busy")
-        return
-    if min(busy.values()) >= planning.idle_percent:
-        cluster.explain_idle(
-            policy,
-            f"nodes are busy, and none is below {planning.idle_percent} %, so a split would not help: add a"
-            " node",
-        )
-        return
-    for node in hot:
-        _relieve(cluster, node, busy)
-
-
-def _relieve(cluster: ProjectedCluster, node: int, busy: dict[int, int]) -> None:
-    policy = Policy.SPLIT_BY_LOAD
-    led = [s for s in cluster.ordered() if s.leader == node and s.may_be_planned]
-    hottest = max(led, key=lambda s: (s.load.ops_per_s if s.load else 0, -s.row.group), default=None)
-    if hottest is None or hottest.load is None or hottest.load.ops_per_s < LOAD_SPLIT_OPS_MIN:
-        cluster.explain_idle(policy, f"node {node} is busy, but not because of a shard that it leads")
-        return
-    group, load = hottest.row.group, hottest.load
-    if load.hot_key is not None:
-        cluster.explain_idle(
-            policy,
-            f"most of the load of shard {group} is on one key, {load.hot_key!r}, so a split would not help",
-        )
-        return
-    if cluster.now_ms - hottest.row.split_ms < LOAD_SPLIT_REST_MS:
-        cluster.explain_idle(policy, f"shard {group} is hot, but was split less than a minute ago")
-        return
-    key = _usable(cluster, hottest, load.middle_by_load)
-    if not key:
-        cluster.explain_idle(policy, f"shard {group} is hot, but no split divides its load")
-        return
-    others = sorted((busy[n], n) for n in hottest.replicas if n != node and n in busy)
-    if not others or others[0][0] > cluster.planning.busy_percent:
-        cluster.explain_idle(policy, f"shard {group} is hot, but all its nodes are busy")
-        return
-    if cluster.is_full(policy) or _no_room(cluster, policy):
-        return
-    least, other = others[0]
-    why = f"{load.ops_per_s} operations/s on node {node}, {busy[node]} % busy; {least} % on node {other}"
-    cluster.split(policy, group, key, other, why)
-
-
-def _usable(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:
+def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:
     """The nearest valid cut to the key; empty: the shard has none."""
     row = shard.row
     if not key:
@@ -139,7 +80,8 @@ def _least_leading(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     return min(able, key=lambda node: (leads[node], node))
 
 
-def _no_room(cluster: ProjectedCluster, policy: Policy) -> bool:
+def no_room(cluster: ProjectedCluster, policy: Policy) -> bool:
+    """Whether the limit of shards allows no other split. Explains it if so."""
     proposed = sum(proposal.shape is not None for proposal in cluster.proposals)
     if len(cluster.shards) + len(cluster.content.plans) + proposed < SHARDS_MAX:
         return False

@@ -313,7 +313,7 @@ class PlacementAdmin:
         return pb.SetPlanningResponse(planning=placement_convert.planning_message(planning))
 
     async def _explain(self, leading: Leading, _: Any) -> Any:
-        found = propose(leading.state, leading.loads, leading.now_ms)
+        found = propose(leading.state, leading.loads, leading.now_ms, leading.controller.memory)
         return pb.ExplainPlanningResponse(
             proposals=(
                 placement_convert.wish_message(leading.state, proposal, leading.now_ms)

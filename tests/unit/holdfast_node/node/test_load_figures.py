@@ -20,7 +20,7 @@ class Cpu:
 
 def figures(replica: Replica1, cpu: Cpu | None = None) -> LoadFigures:
     spent = cpu or Cpu()
-    return LoadFigures(replica.clock.monotonic, lambda: spent.seconds)
+    return LoadFigures(replica.clock.monotonic, lambda _: round(spent.seconds), lambda: spent.seconds)
 
 
 def asked(replica: Replica1, keys: Iterable[bytes]) -> Replica1:
@@ -45,6 +45,26 @@ def test_busy_percent_covers_the_last_second() -> None:
     cpu.seconds += 3.0
 
     assert load.busy_percent() == 100, "threads beside the loop count, but never above one core"
+
+
+def test_the_spare_cpu_is_measured_once_a_second() -> None:
+    """It is unknown until then."""
+    replica, cpu = Replica1(), Cpu()
+    load = figures(replica, cpu)
+    assert load.spare_cpu_percent() is None
+
+    replica.clock.now += 1.0
+    assert load.spare_cpu_percent() == 5
+    cpu.seconds += 3.0
+
+    assert load.spare_cpu_percent() == 5
+
+
+def test_a_frequent_key_goes_to_the_lighter_half() -> None:
+    """A cut before it would leave 94 % of the load on one side."""
+    replica = asked(Replica1(), [b"a"] * 6 + [b"b"] * 48 + [b"c", b"d"] * 23)
+
+    assert figures(replica).shard_load(replica.shard)["middle_by_load"] == b"c"
 
 
 def test_the_rate_is_measured_between_two_calls() -> None:

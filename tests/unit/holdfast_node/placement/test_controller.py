@@ -421,6 +421,19 @@ def test_the_latest_report_of_a_leader_counts() -> None:
     assert (world.controller.loads().shards[2].leader, world.controller.loads().shards[2].keys) == (1, 5)
 
 
+def test_the_planner_remembers_reported_loads_while_it_leads() -> None:
+    """With the spare CPU of each node. After a change of the leader they would be out of date."""
+    world = World()
+    world.controller.receive_report(1, Report(101, 1 << 30, (), spare_cpu_percent=120))
+    world.wait(1.5)
+    assert [loads.node(1).spare_cpu_percent for loads in world.controller.memory.recent] == [120, 120]
+
+    world.group.depose(2)
+    world.wait(0.5)
+
+    assert world.controller.memory.recent == ()
+
+
 def test_the_load_of_a_node_includes_all_its_replicas() -> None:
     """Bytes count on every node with a replica."""
     world = World()

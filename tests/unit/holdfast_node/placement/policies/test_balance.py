@@ -10,7 +10,7 @@ from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import Policy
 from holdfast_node.placement.policies.balance import byte_shares, shares
 from holdfast_node.placement.policies.projection import ProjectedCluster
-from holdfast_node.placement.policies.reported_loads import NodeLoad
+from holdfast_node.placement.policies.reported_loads import NodeLoad, ShardLoad
 
 from tests.placement_world import cluster
 
@@ -201,3 +201,13 @@ def test_hosts_of_sixteen_cores_share_the_work_and_no_shard(hosts):
     replicas = Counter(node for row in rows[1:] for node in row.replicas)
     leaders = Counter(load.leader for load in world.shards.values())
     assert (len(replicas), max(replicas.values()), max(leaders.values())) == (14 * hosts, 6, 2)
+
+
+@pytest.mark.parametrize(("other_percent", "transferred"), [(55, 3), (10, 2)])
+def test_a_hot_shard_is_not_transferred_to_a_node_that_it_would_overload(other_percent, transferred):
+    """Another shard goes instead."""
+    world = cluster(2, shards=2, replicas=2)
+    world.nodes = {1: NodeLoad(busy_percent=55), 2: NodeLoad(busy_percent=other_percent)}
+    world.shards = {2: ShardLoad(leader=1, ops_per_s=5000), 3: ShardLoad(leader=1)}
+
+    assert [proposal.transfer_group for proposal in world.propose().proposals] == [transferred]

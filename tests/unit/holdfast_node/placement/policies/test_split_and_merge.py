@@ -1,4 +1,4 @@
-"""Splits of large and busy shards, and merges of small ones."""
+"""Splits of large shards, and merges of small ones."""
 
 from __future__ import annotations
 
@@ -13,18 +13,6 @@ from holdfast_node.placement.policies.split_and_merge import MERGE_REST_MS
 from tests.placement_world import cluster
 
 LARGE = 300 << 20
-
-
-def busy(hot=90, cold=10, **figures):
-    world = cluster(3, shards=1)
-    world.nodes = {
-        1: NodeLoad(busy_percent=hot),
-        2: NodeLoad(busy_percent=cold),
-        3: NodeLoad(busy_percent=60),
-    }
-    figures = {"ops_per_s": 9000, "middle_by_load": b"k", **figures}
-    world.shards[2] = world.shards[2]._replace(**figures)
-    return world
 
 
 def planned(world, policy):
@@ -96,52 +84,6 @@ def test_a_shard_without_a_leader_is_not_split():
     world.shards[2] = world.shards[2]._replace(bytes=LARGE, middle=b"k", leader=0)
 
     assert planned(world, Policy.SPLIT_BY_SIZE)[0] == []
-
-
-def test_a_hot_shard_is_split_while_another_node_has_capacity():
-    """The least busy of its nodes leads the right part."""
-    (proposal,), _ = planned(busy(), Policy.SPLIT_BY_LOAD)
-
-    assert [part.replicas[0] for part in proposal.shape.targets] == [1, 2]
-    assert proposal.why == "9000 operations/s on node 1, 90 % busy; 10 % on node 2"
-
-
-def test_a_split_by_load_needs_a_busy_and_an_idle_node():
-    """At 70 % no node is busy. If no node is below 50 %, a split would not help."""
-    assert planned(busy(hot=70), Policy.SPLIT_BY_LOAD)[0] == []
-    proposals, idle = planned(busy(cold=50), Policy.SPLIT_BY_LOAD)
-
-    assert (proposals, "add a node" in idle[0]) == ([], True)
-
-
-def test_a_hot_key_is_reported():
-    """No split divides the load of one key."""
-    proposals, idle = planned(busy(hot_key=b"hot"), Policy.SPLIT_BY_LOAD)
-
-    why = "split_by_load: most of the load of shard 2 is on one key, b'hot', so a split would not help"
-    assert (proposals, idle) == ([], [why])
-
-
-def test_a_hot_shard_is_not_split_without_a_reason():
-    """Without a known cut, with few operations, or within a minute of the last split."""
-    assert planned(busy(middle_by_load=b""), Policy.SPLIT_BY_LOAD)[0] == []
-    assert planned(busy(ops_per_s=499), Policy.SPLIT_BY_LOAD)[0] == []
-    world = busy()
-    world.state.shards[2] = world.state.shards[2]._replace(split_ms=world.now_ms - 59_999)
-    assert planned(world, Policy.SPLIT_BY_LOAD)[0] == []
-    world.now_ms += 1
-
-    assert len(planned(world, Policy.SPLIT_BY_LOAD)[0]) == 1
-
-
-def test_a_hot_shard_on_busy_nodes_is_not_split():
-    """Both parts would stay on these nodes, so an idle node elsewhere does not help."""
-    world = busy()
-    world.nodes = {1: NodeLoad(busy_percent=90), 2: NodeLoad(busy_percent=90), 3: NodeLoad(busy_percent=10)}
-    world.state.shards[2] = world.state.shards[2]._replace(replicas=(1, 2))
-    world.state.namespaces["default"] = world.state.namespaces["default"]._replace(replicas=2)
-
-    assert planned(world, Policy.SPLIT_BY_LOAD)[0] == []
 
 
 # ---- merges --------------------------------------------------------------------------------------------

@@ -1,0 +1,85 @@
+"""Measures how much more CPU time this process could get, from the files of Linux.
+
+That is the least of: the idle time of the CPUs that it may run on, and the unused quota of its control group
+and of each group above it (versions 1 and 2). So all other work on the host counts, also in other containers.
+A limit above the root that a container sees is not found.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Collection, Iterator
+from pathlib import Path, PurePosixPath
+
+_IDLE, _IOWAIT = 4, 5
+"""Columns of /proc/stat."""
+_Reader = Callable[[Path, PurePosixPath], tuple[float, float] | None]
+
+
+class SpareCpu:
+    """See the module docstring."""
+
+    def __init__(self, root: Path = Path("/"), cpus: Collection[int] | None = None) -> None:
+        """Reads nothing yet. cpus: those that the process may run on; None: ask the system."""
+        self._root = root
+        self._cpus = cpus
+        self._at = 0.0
+        self._unused: dict[object, float] = {}
+
+    def percent(self, now: float) -> int | None:
+        """Percent of one core since the last call. None: this is the first, or the system does not tell."""
+        before, seconds = self._unused, now - self._at
+        self._at = now
+        try:
+            self._unused = dict([self._idle(), *self._quotas(now)])
+        except (OSError, ValueError, LookupError):
+            self._unused = {}
+        # The keys name the limits, so a changed limit is not compared with the old one.
+        if not before or before.keys() != self._unused.keys() or seconds <= 0:
+            return None
+        return max(0, round(100 * min(self._unused[key] - before[key] for key in before) / seconds))
+
+    def _idle(self) -> tuple[object, float]:
+        """The CPUs of this process, and their idle seconds so far."""
+        names = frozenset(f"cpu{number}" for number in self._cpus or os.sched_getaffinity(0))
+        lines = (self._root / "proc/stat").read_text().splitlines()
+        rows = (line.split() for line in lines if line.startswith("cpu"))
+        ticks = sum(int(row[_IDLE]) + int(row[_IOWAIT]) for row in rows if row[0] in names)
+        return names, ticks / os.sysconf("SC_CLK_TCK")
+
+    def _quotas(self, now: float) -> Iterator[tuple[object, float]]:
+        """Each control group with a quota, and a count of seconds that grows by its unused quota."""
+        for group, read in self._groups():
+            # Absent: the group has no CPU controller, or is not mounted under this name in a container.
+            with contextlib.suppress(FileNotFoundError):
+                if limit := read(self._root / "sys/fs/cgroup", group):
+                    cores, used_s = limit
+                    yield (group, cores), cores * now - used_s
+
+    def _groups(self) -> Iterator[tuple[PurePosixPath, _Reader]]:
+        with contextlib.suppress(FileNotFoundError):
+            for line in (self._root / "proc/self/cgroup").read_text().splitlines():
+                _, controllers, path = line.split(":", 2)
+                if not controllers or "cpu" in controllers.split(","):
+                    own = PurePosixPath(path.lstrip("/"))
+                    for group in (own, *own.parents):
+                        yield group, _version_1 if controllers else _version_2
+
+
+def _version_1(mount: Path, group: PurePosixPath) -> tuple[float, float] | None:
+    """(cores allowed, CPU seconds used); None: no limit."""
+    quota = int((mount / "cpu" / group / "cpu.cfs_quota_us").read_text())
+    if quota < 0:
+        return None
+    period = int((mount / "cpu" / group / "cpu.cfs_period_us").read_text())
+    return quota / period, int((mount / "cpuacct" / group / "cpuacct.usage").read_text()) / 1e9
+
+
+def _version_2(mount: Path, group: PurePosixPath) -> tuple[float, float] | None:
+    """(cores allowed, CPU seconds used); None: no limit."""
+    quota, period = (mount / group / "cpu.max").read_text().split()
+    if quota == "max":
+        return None
+    counts = dict(line.split() for line in (mount / group / "cpu.stat").read_text().splitlines())
+    return int(quota) / int(period), int(counts["usage_usec"]) / 1e6
