@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from statistics import median_low
 
 from holdfast_node.placement.cluster import Policy, ShardRow, ids
-from holdfast_node.placement.plan import Kind, Plan
+from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUNDS, Trial
 from holdfast_node.placement.policies.split_and_merge import no_room, usable_cut
@@ -134,14 +134,7 @@ def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
 
 def _undone_lately(cluster: ProjectedCluster, row: ShardRow) -> str:
     """Explains the pause after a split of these keys was undone; '': there is none."""
-    undone = [
-        plan
-        for plan in _plans(cluster)
-        if plan.kind is Kind.MERGE
-        and plan.reason.startswith(UNDONE)
-        and cluster.now_ms - plan.created_ms < UNDONE_COUNTS_MS
-        and _overlaps(plan, row)
-    ]
+    undone = [plan for plan in _undone(cluster, UNDONE_COUNTS_MS) if _overlaps(plan, row)]
     if not undone:
         return ""
     last = max(undone, key=lambda plan: plan.id)
@@ -149,7 +142,13 @@ def _undone_lately(cluster: ProjectedCluster, row: ShardRow) -> str:
     left_ms = last.created_ms + rest_ms - cluster.now_ms
     if left_ms <= 0:
         return ""
-    return f"the next try is in {-(-left_ms // 60_000)} min. Plan {last.id} merged it, because {last.reason}"
+    return f"the next try is in {-(-left_ms // 60_000)} min, because {last.reason}"
+
+
+def _undone(cluster: ProjectedCluster, within_ms: int) -> list[Plan]:
+    """The recent merges that undid a split."""
+    recent = (plan for plan in _plans(cluster) if cluster.now_ms - plan.created_ms < within_ms)
+    return [plan for plan in recent if plan.kind is Kind.MERGE and plan.reason.startswith(UNDONE)]
 
 
 def _overlaps(merge: Plan, row: ShardRow) -> bool:
@@ -163,6 +162,10 @@ def _overlaps(merge: Plan, row: ShardRow) -> bool:
 
 def follow_trials(cluster: ProjectedCluster) -> None:
     """Gives the right half of each split on trial to its leader, and later keeps or undoes the split."""
+    for plan in _undone(cluster, UNDONE_REST_MS):
+        if plan.phase is Phase.DONE:
+            merged = ids([source.group for source in plan.sources])
+            cluster.explain_idle(_POLICY, f"plan {plan.id} merged shards {merged}, because {plan.reason}")
     for trial in cluster.earlier_trials:
         by_source = {source.group: plan for plan in _plans(cluster) for source in plan.sources}
         split = by_source.get(trial.group)

@@ -229,6 +229,17 @@ def test_the_pause_after_an_undone_split_doubles_and_outlasts_the_placement_lead
         refused(world, 1)
 
 
+def test_an_undone_split_is_explained_after_the_load_has_gone():
+    """For ten minutes."""
+    world = busy()
+    undo(world)
+    set_busy(world, 0, 0)
+    assert "plan 2 merged shards 3, 4, because the split did not help: 9000" in refused(world, 1)
+    world.now_ms += UNDONE_REST_MS
+
+    assert "merged" not in refused(world, 1)
+
+
 def test_an_undone_split_does_not_delay_other_keys():
     """Not even those of the neighbour."""
     world = busy(shards=2)
