@@ -53,7 +53,7 @@ SINGLE: dict[str, Measuring] = {
     "sget-256": rate_rows.sessions,
     blocking_row.ROW: blocking_row.beside_async,
     mixed_row.ROW: mixed_row.mixed,
-    idle_row.ROW: idle_row.idle,
+    **{row: partial(idle_row.idle, row=row) for row in idle_row.SHARDS},
     redis_row.ROW: redis_row.beside,
 }
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {

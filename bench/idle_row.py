@@ -1,4 +1,4 @@
-"""The row `idle-64`: the CPU time of an idle cluster with 64 shards."""
+"""The rows `idle-64` and `idle-256`: the CPU time of an idle cluster with that many shards."""
 
 from __future__ import annotations
 
@@ -10,16 +10,15 @@ from bench.processes import CpuMeter
 from bench.quiet import wait
 from bench.result import RowResult, measure
 
-ROW = "idle-64"
-SHARDS = 64
+SHARDS = {"idle-64": 64, "idle-256": 256}
 IDLE_S = 30.0
 CALM_S = 5.0
 
 
-def idle(bench: Bench) -> RowResult:
+def idle(bench: Bench, row: str) -> RowResult:
     """Measures the row, in percent of a core over half a minute."""
     seconds = IDLE_S * bench.scale
-    with bench.ours(splits=cuts(SHARDS, Load("put", ""))) as side:
+    with bench.ours(splits=cuts(SHARDS[row], Load("put", ""))) as side:
         wait(CALM_S * bench.scale)
         before = side.terms()
         meter = CpuMeter({f"node {node.number}": node.pid for node in side.nodes})
@@ -28,10 +27,10 @@ def idle(bench: Bench) -> RowResult:
         changed = sum(term != before.get(shard) for shard, term in side.terms().items())
     percents = [100 * spent / seconds for spent in used.values()]
     result = RowResult(
-        ROW,
-        [measure(ROW, "CPU of a node", "% of a core", [max(percents)])],
+        row,
+        [measure(row, "CPU of a node", "% of a core", [max(percents)])],
         notes=[
-            f"{SHARDS} shards on 3 nodes, {seconds:g} s without a request; each node: "
+            f"{SHARDS[row]} shards on 3 nodes, {seconds:g} s without a request; each node: "
             + ", ".join(f"{name} {percent:.2f} %" for name, percent in zip(used, percents, strict=True)),
             f"{changed} shards changed their leader during that time",
         ],

@@ -60,6 +60,7 @@ TARGETS: dict[tuple[str, str], Target] = {
     ("memory-1m", "RSS"): Target(530, at_least=False, of_ratio=False, unit="MB"),
     ("snapshot-stall", "longest stall"): Target(20, at_least=False, of_ratio=False, unit="ms"),
     ("idle-64", "CPU of a node"): Target(3, at_least=False, of_ratio=False, unit="% of a core"),
+    ("idle-256", "CPU of a node"): Target(3, at_least=False, of_ratio=False, unit="% of a core"),
 }
 
 ROWS = (
@@ -82,4 +83,5 @@ ROWS = (
     "memory-1m",
     "snapshot-stall",
     "idle-64",
+    "idle-256",
 )

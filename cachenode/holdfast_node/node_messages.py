@@ -14,6 +14,7 @@ Source: proto/holdfast_node/v1/node_messages.proto.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
@@ -259,7 +260,6 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
         report = pb.Report(
             incarnation=message.incarnation,
             epoch=message.epoch,
-            replicas=(pb.ReplicaReport(**replica._asdict()) for replica in message.replicas),
             copies=(pb.CopyReport(**copy._asdict()) for copy in message.copies),
             busy_percent=message.busy_percent,
             disk_full=message.disk_full,
@@ -267,6 +267,7 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             stored_level=message.stored_level,
             spare_cpu_percent=message.spare_cpu_percent,
         )
+        report.MergeFromString(_write_replicas(message.replicas))
         return pb.NodeMessage(report=report)
     if isinstance(message, ClusterMetadata):
         metadata = pb.ClusterMetadata(
@@ -284,6 +285,12 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
     if isinstance(message, AccessUpdate):
         return pb.NodeMessage(access_update=pb.AccessUpdate(**message._asdict()))
     return pb.NodeMessage(order=_order(message))
+
+
+@lru_cache(maxsize=1)
+def _write_replicas(replicas: tuple[ReplicaReport, ...]) -> bytes:
+    """A Report with only these replicas. An idle node reports the same ones again and again."""
+    return pb.Report(replicas=(pb.ReplicaReport(**each._asdict()) for each in replicas)).SerializeToString()
 
 
 def _order(order: Order) -> pb.Order:  # noqa: PLR0911 - one case an order
@@ -379,11 +386,18 @@ def _same(kind: type[T], message: Message) -> T:
     return made
 
 
+@lru_cache(maxsize=16)
+def _read_replicas(data: bytes) -> tuple[ReplicaReport, ...]:
+    """The reverse of `_write_replicas`, for the latest reports of several nodes."""
+    return tuple([_same(ReplicaReport, replica) for replica in pb.Report.FromString(data).replicas])
+
+
 def _read_report(message: pb.Report) -> Report:
-    return Report(
+    """Clears all fields of `message` but its replicas."""
+    report = Report(
         message.incarnation,
         message.epoch,
-        tuple(_same(ReplicaReport, replica) for replica in message.replicas),
+        (),
         tuple(_same(CopyReport, copy) for copy in message.copies),
         message.busy_percent,
         message.disk_full,
@@ -391,6 +405,10 @@ def _read_report(message: pb.Report) -> Report:
         message.stored_level,
         message.spare_cpu_percent if message.HasField("spare_cpu_percent") else None,
     )
+    for field in pb.Report.DESCRIPTOR.fields:
+        if field.name != "replicas":
+            message.ClearField(field.name)
+    return report._replace(replicas=_read_replicas(message.SerializeToString()))
 
 
 def _read_order(message: pb.Order) -> Order:  # noqa: PLR0911 - one case an order

@@ -25,6 +25,7 @@ from holdfast_node.config import Config
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.node.nap_cache import NapCache
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
 from holdfast_node.rpc.placement.node_view import NodeView
@@ -63,6 +64,7 @@ class NodeStats:
         self._driver = driver
         self._peers = peers
         self._core = core
+        self._replica_facts = NapCache(self._facts_of)
         self.closing = False
 
     # ---- placement_service.Cluster ------------------------------------------------------
@@ -139,13 +141,10 @@ class NodeStats:
 
     def health(self) -> NodeFacts:
         """The facts for the health checks."""
-        replicas = tuple(
-            ReplicaFacts(group.id, group.has_quorum(), group.stopped, _is_catching_up(group))
-            for group in self._driver.groups.values()
-            if not self._has_ended(group.id)
-        )
+        driver = self._driver
+        known = self._replica_facts.values(driver.groups, driver.naps(driver.timing.timeout_max))
         return NodeFacts(
-            replicas,
+            tuple(filter(None, known)),
             self._clock_offsets()[self._config.node],
             self._driver.disk_is_full(),
             self.closing,
@@ -157,6 +156,12 @@ class NodeStats:
                 *self._gate.warnings(),
             ),
         )
+
+    def _facts_of(self, number: int) -> ReplicaFacts | None:
+        group = self._driver.groups[number]
+        if self._has_ended(number):
+            return None
+        return ReplicaFacts(number, group.has_quorum(), group.stopped, _is_catching_up(group))
 
     def _is_in_cluster(self) -> bool:
         """Whether it has received metadata and is connected to a majority of the placement group."""

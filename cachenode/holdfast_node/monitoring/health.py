@@ -145,6 +145,7 @@ class HealthReporter:
         self._facts = facts
         self._interval_s = interval_s
         self._is_clock_off = False
+        self._reported: NodeFacts | None = None
 
     async def run(self) -> None:
         """Reports until cancelled."""
@@ -158,7 +159,10 @@ class HealthReporter:
         was_off, self._is_clock_off = self._is_clock_off, abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX
         if self._is_clock_off and not was_off:
             log.warning("node.clock_off: %d ms from the nodes' median; check NTP", facts.clock_offset_ms)
-        statuses = serving(facts)
+        facts = facts._replace(clock_offset_ms=0)  # no status depends on it
+        if facts == self._reported:
+            return
+        self._reported, statuses = facts, serving(facts)
         if statuses != self.statuses:
             self.changed.set()
             self.statuses, self.changed = statuses, asyncio.Event()

@@ -23,8 +23,9 @@ from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.local_replicas import LocalReplicas
-from holdfast_node.node.replica import LocalReplica
+from holdfast_node.node.nap_cache import NapCache
 from holdfast_node.node_messages import ClusterMetadata, CopyReport, NodeMessage, Order, ReplicaReport, Report
+from holdfast_node.placement.plan_steps import MERGE_STALE_MS_MAX
 from holdfast_node.shard.shard import Shard
 
 logger = logging.getLogger(__name__)
@@ -40,6 +41,8 @@ PROVEN_SOON = 0.06
 PROPOSAL_WITHIN = 2.0
 HEARD_WITHIN = 1.0
 """Seconds. After a longer pause the source's commit index no longer shows how far behind a copy is."""
+STALENESS_MS_MIN = MERGE_STALE_MS_MAX
+"""A lower staleness is reported as this one, which leads to the same decisions. So idle reports are equal."""
 STALENESS_MS_MAX = 24 * 3600 * 1000
 """Upper bound, because the field of the report is bounded."""
 
@@ -103,6 +106,8 @@ class PlacementAgent:
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
+        self._reports = NapCache(self._replica)
+        self._loads: dict[int, tuple[Shard, dict[str, Any]]] = {}  # in the last report of each led shard
 
     def start(self) -> None:
         """Begins to report and to receive."""
@@ -151,7 +156,7 @@ class PlacementAgent:
         return Report(
             self._incarnation,
             self._receiver.epoch,
-            tuple(map(self._replica, self._local_replicas.replicas.values())),
+            self._replicas(),
             tuple(self._copies()),
             self._figures.busy_percent(),
             self._driver.disk_is_full(),
@@ -160,7 +165,22 @@ class PlacementAgent:
             self._figures.spare_cpu_percent(),
         )
 
-    def _replica(self, replica: LocalReplica) -> ReplicaReport:
+    def _replicas(self) -> tuple[ReplicaReport, ...]:
+        """A sleeping replica keeps its report, unless its load changes or it waits for its first snapshot."""
+        replicas = self._local_replicas.replicas
+        for group, (shard, load) in list(self._loads.items()):
+            if group not in replicas or not shard.is_leader or self._figures.shard_load(shard) != load:
+                del self._loads[group]
+                self._reports.forget(group)
+        within = min(STALENESS_MS_MIN / 1000, self._driver.timing.timeout_max)
+        reports = self._reports.values(replicas, self._driver.naps(within))
+        for report in reports:
+            if not report.has_own_snapshot:
+                self._reports.forget(report.group)
+        return tuple(reports)
+
+    def _replica(self, number: int) -> ReplicaReport:
+        replica = self._local_replicas.replicas[number]
         group, state = replica.group, replica.state
         sealed = state.sealed
         age_ms = group.staleness_ms()
@@ -174,16 +194,16 @@ class PlacementAgent:
             seal_term=sealed.term if sealed is not None else 0,
             max_aborted_plan=state.max_aborted_plan,
             has_own_snapshot=self._local_replicas.has_own_snapshot(replica.entry.group),
-            staleness_ms=-1 if age_ms is None else min(age_ms, STALENESS_MS_MAX),
+            staleness_ms=-1 if age_ms is None else min(max(age_ms, STALENESS_MS_MIN), STALENESS_MS_MAX),
             has_quorum=group.has_quorum(),
             level=state.level,
         )
         if not leads or not isinstance(replica, Shard):
             return report
         shard = replica.state
-        return report._replace(
-            keys=shard.key_count, size_bytes=shard.byte_count, **self._figures.shard_load(replica)
-        )
+        load = self._figures.shard_load(replica)
+        self._loads[number] = replica, load
+        return report._replace(keys=shard.key_count, size_bytes=shard.byte_count, **load)
 
     def _copies(self) -> Iterable[CopyReport]:
         now = self._clock.monotonic()

@@ -24,6 +24,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from operator import attrgetter
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -57,6 +58,9 @@ REPEAT_METADATA = 1.0
 POLICIES_EVERY = 1.0
 POLICIES_SHARE = 20
 """Pause after a run of the policies, in multiples of the time it took: they get 5 % of the loop at most."""
+IDLE_POLICIES_SHARE = 1000
+IDLE_POLICIES_PAUSE_MAX = 5.0
+"""As POLICIES_SHARE, and its limit in seconds, while a cluster without load stays exactly as it was."""
 DOWN_AFTER = 2.0
 """Seconds without a report after which a node counts as down: four missed reports."""
 
@@ -112,6 +116,8 @@ class PlacementController:
         self._recording: set[int] = set()
         self._known_since: dict[int, float] = {}
         self._policies_at = 0.0
+        self._idle: object = None  # `_situation` at the last run of the policies, if that found no load
+        self._idle_until = 0.0
         self._starting = 0
 
     def start(self) -> None:
@@ -128,7 +134,7 @@ class PlacementController:
         """Stores a node's report, and reconciles if it contains a change."""
         before = self.last_reports.get(node)
         self.last_reports[node] = ReceivedReport(report, self._clock.monotonic())
-        if self.leads and (before is None or _conditions(before.report) != _conditions(report)):
+        if self.leads and (before is None or _may_make_step_due(before.report, report)):
             self.reconcile()
 
     @property
@@ -162,19 +168,22 @@ class PlacementController:
             self.led_since = now
         state = self.replica.state
         self.last_reports = {node: last for node, last in self.last_reports.items() if node in state.nodes}
-        facts = self.facts(now)
-        for plan in list(state.plans.values()):
-            if plan.is_open:
-                self._carry_out(plan, facts, now)
+        if state.plans:
+            facts = self.facts(now)
+            for plan in list(state.plans.values()):
+                if plan.is_open:
+                    self._carry_out(plan, facts, now)
         for node, order in [*self._unneeded(), *self._missing()]:
             self._send_order(node, order, now)
         self._record_incarnations()
         self._spread_metadata(now)
         self._ordered = {key: at for key, at in self._ordered.items() if now - at < 10 * REPEAT_ORDER}
-        if now >= self._policies_at:
+        if now >= self._policies_at and (now >= self._idle_until or self._situation(now) != self._idle):
+            self._idle = None
             self._run_policies(now)
             took = self._clock.monotonic() - now
             self._policies_at = now + max(POLICIES_EVERY, POLICIES_SHARE * took)
+            self._idle_until = now + min(IDLE_POLICIES_PAUSE_MAX, IDLE_POLICIES_SHARE * took)
 
     def _carry_out(self, plan: Plan, facts: Facts, now: float) -> None:
         due = plan_steps.advance(plan, facts)
@@ -265,6 +274,9 @@ class PlacementController:
         when_ms, loads = self._clock.wall_ms(), self.loads()
         planned = propose(self.replica.state, loads, when_ms, self.memory)
         self.memory = planned.memory
+        has_work = planned.proposals or planned.cancels or planned.memory.trials or self.replica.state.plans
+        if not (has_work or any(shard.ops_per_s for shard in loads.shards.values())):
+            self._idle = self._situation(now)
         commands: list[Command] = [CancelPlan(plan, why, when_ms) for plan, why in planned.cancels]
         for proposal in planned.proposals:
             if proposal.shape is not None:
@@ -277,6 +289,12 @@ class PlacementController:
         for command in commands:
             self._starting += 1
             self.replica.propose(command, self._started)
+
+    def _situation(self, now: float) -> object:
+        """What the policies decide by while no shard has load, apart from the time."""
+        reports = {n: (last.report.replicas, last.report.disk_full) for n, last in self.last_reports.items()}
+        down_ms = [self._down_ms(node, now) for node in self.replica.state.members()]
+        return self.led_since, self.replica.group.applied_index, down_ms, reports
 
     def _started(self, result: object) -> None:
         self._starting -= 1
@@ -451,10 +469,18 @@ def _led_from(plan: Plan, leader: int) -> tuple[Target, ...]:
     )
 
 
+_REPLICA_CONDITIONS = attrgetter("group", "leads", "sealed", "max_aborted_plan", "has_own_snapshot")
+
+
+def _may_make_step_due(before: Report, report: Report) -> bool:
+    is_same = (before.epoch, before.replicas, before.copies) == (report.epoch, report.replicas, report.copies)
+    return not is_same and _conditions(before) != _conditions(report)
+
+
 def _conditions(report: Report) -> tuple[object, ...]:
     """The part of a report that can make a step due. Changed figures alone cannot."""
     return (
         report.epoch,
-        tuple((r.group, r.leads, r.sealed, r.max_aborted_plan, r.has_own_snapshot) for r in report.replicas),
+        tuple(map(_REPLICA_CONDITIONS, report.replicas)),
         tuple((c.target, c.durable, c.problem, c.started) for c in report.copies),
     )

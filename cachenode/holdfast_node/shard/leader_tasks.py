@@ -10,8 +10,8 @@ Invariants:
 - Read samples tell eviction which keys are in use. They are collected only near the budget, at most
   TOUCH_KEYS_MAX keys every TOUCH_INTERVAL_MS. Followers send theirs to the leader.
 
-All decisions are made in `turn`, which the shard calls. The only timer requests the next turn. What the
-entries do is decided in cache/.
+All decisions are made in `turn`, which the shard calls. The only timer requests the next turn, or runs it
+while the group sleeps. What the entries do is decided in cache/.
 """
 
 from __future__ import annotations
@@ -224,7 +224,7 @@ class LeaderTasks:
         members = self._group.members
         walls = [known[node] for node in members if node != self._shard.node and node in known]
         enough = self.stamps.steer(now, [own, *walls], len(members))
-        self._steer_at = now + STEER_EVERY
+        self._steer_at = (now // STEER_EVERY + 1) * STEER_EVERY  # all shards of the node in one turn
         if enough:
             self._steered = True
         elif not self._steered:
@@ -254,4 +254,7 @@ class LeaderTasks:
     def _turn_came(self, when: float) -> None:
         if when == self._turn_at:  # otherwise an earlier turn was requested later
             self._turn_at = _NEVER
-            self._shard.request_turn()
+            if self._steered and self._group.asleep is not None:
+                self.turn()  # no other part of the shard has work
+            else:
+                self._shard.request_turn()

@@ -31,6 +31,18 @@ class Post(Protocol):
     def __call__(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool: ...
 
 
+class Sleep(Protocol):
+    """The latest heartbeat exchange of some sleeping groups; see node/sleep.py."""
+
+    def age(self, number: int, now: float, /) -> float:
+        """Upper bound of the seconds since a majority confirmed the group's leader and its commit index."""
+        ...
+
+    def release(self, number: int) -> None:
+        """The group wakes: hands it the exchange."""
+        ...
+
+
 class GroupView(Protocol):
     """What a group's parts use of the group. `Group` implements it.
 
@@ -38,6 +50,7 @@ class GroupView(Protocol):
         leadership: what this replica knows of its followers; None while it does not lead.
         is_leader: it leads and has applied every entry of earlier terms.
         stopped: why the replica has stopped; empty while it runs.
+        asleep: what stands for its heartbeats while it sleeps; None: it is awake.
     """
 
     id: int
@@ -49,6 +62,7 @@ class GroupView(Protocol):
     leadership: Leadership | None
     is_leader: bool
     stopped: str
+    asleep: Sleep | None
 
     @property
     def term(self) -> int: ...
@@ -75,6 +89,7 @@ class GroupView(Protocol):
         """Adapts to a change of the engine's role, term or leader."""
         ...
 
+    def wake(self) -> None: ...
     def turn(self) -> None: ...
     def advance(self) -> None: ...
     def synced(self, durable_lsn: int) -> None: ...

@@ -29,7 +29,7 @@ import logging
 
 from holdfast_raft.consensus.applier import Applier
 from holdfast_raft.consensus.candidacy import Candidacy
-from holdfast_raft.consensus.context import GroupContext
+from holdfast_raft.consensus.context import GroupContext, Sleep
 from holdfast_raft.consensus.engine import Engine
 from holdfast_raft.consensus.leader_transfer import LeaderTransfer
 from holdfast_raft.consensus.leadership import Leadership
@@ -40,6 +40,7 @@ from holdfast_raft.consensus.proposals import AppliedDone, Proposal, ProposalDon
 from holdfast_raft.consensus.reads.barriers import Barriers
 from holdfast_raft.consensus.reads.freshness import Freshness
 from holdfast_raft.consensus.reads.read_index import BarrierRounds
+from holdfast_raft.consensus.reads.staleness import Contact
 from holdfast_raft.consensus.replication import Replication
 from holdfast_raft.errors import (
     Busy,
@@ -67,6 +68,11 @@ AGE_UNKNOWN_SECONDS = 3600.0
 """The age of the leadership in heartbeats that prove nothing about the followers' state."""
 
 
+def quorum_age_ms(seconds: float) -> int:
+    """The age of a leadership as a heartbeat carries it."""
+    return int(min(seconds, AGE_UNKNOWN_SECONDS) * 1000) + 1
+
+
 class Group:
     """See the module docstring. Its owner uses `propose`, `barrier`, `wait_applied` and `transfer`.
 
@@ -74,6 +80,7 @@ class Group:
         leadership: what this replica knows of its followers; None while it does not lead.
         is_leader: it leads and has applied every entry of earlier terms.
         stopped: why the replica has stopped; empty while it runs.
+        asleep: what stands for its heartbeats while it sleeps (node/sleep.py); None: it is awake.
         leader_changes: leaders seen since this process started.
         receive, take_heartbeat, take_commit, take_term: see `MessageHandler`.
         barrier, transfer: see `Barriers.barrier` and `LeaderTransfer.start`.
@@ -99,6 +106,7 @@ class Group:
         self.leadership: Leadership | None = None
         self.is_leader = False
         self.stopped = ""
+        self.asleep: Sleep | None = None
         self.leader_changes = 0
         self._node = node
         self._others = tuple(member for member in created.members if member != node.me)
@@ -197,6 +205,8 @@ class Group:
         if refusal is not None:
             answer(done, refusal)
             return
+        if self.asleep is not None:
+            self.wake()
         index = self.engine.append(data)
         self._proposals.add(index, Proposal(self.engine.term, len(data), context, deadline, done))
         if notify_followers_now:
@@ -229,6 +239,7 @@ class Group:
         elif self.stopped:
             answer(done, Stopped(self.stopped))
         else:
+            self.wake()
             self._applier.waits.add(index, deadline, done)
 
     def send_payload(self, node: int, data: bytes) -> bool:
@@ -273,9 +284,8 @@ class Group:
             return None
         # Before the first entry of this term is applied, the commit index may be lower than what an earlier
         # leader acknowledged. A follower that has applied only that much must not count as fresh.
-        confirmed_at = self.leadership.confirmed_at(now)
-        age = min(now - confirmed_at, AGE_UNKNOWN_SECONDS) if self.is_leader else AGE_UNKNOWN_SECONDS
-        return Heartbeat(self.id, self.term, self.commit_index, int(age * 1000) + 1)
+        age = now - self.leadership.confirmed_at(now) if self.is_leader else AGE_UNKNOWN_SECONDS
+        return Heartbeat(self.id, self.engine.term, self.engine.commit_index, quorum_age_ms(age))
 
     def heartbeat_accepted(self, sender: int, sent_at: float) -> None:
         """A follower accepted a heartbeat that this node sent at `sent_at`."""
@@ -286,9 +296,33 @@ class Group:
         """Whether this replica's term is `term`: its part of a barrier round."""
         return not self.stopped and self.engine.term == term
 
+    # ---- sleep: see node/sleep.py --------------------------------------------------------------------
+
+    def is_idle(self) -> bool:
+        """Whether the whole log is applied and replicated, and a tick would only check for silent peers."""
+        last_index, leadership = self.journal.last_index, self.leadership
+        if self.engine.applied_index < last_index or self._owes_apply or self._is_machine_waiting:
+            return False
+        recall = self._freshness.recall
+        if self.stopped or recall.is_ageless or last_index < recall.reads_from or any(self._with_deadlines):
+            return False
+        return leadership is None or (self.is_leader and leadership.all_have(last_index))
+
+    def wake(self) -> None:
+        """Ends its sleep, if it sleeps."""
+        asleep, self.asleep = self.asleep, None
+        if asleep is not None:
+            asleep.release(self.id)
+
+    def heard_in_sleep(self, heard_at: float, contact: Contact) -> None:
+        """As a follower that wakes: takes the latest heartbeat, which arrived at `heard_at`."""
+        self._election.heard_leader(heard_at)
+        self._freshness.contact.heard(contact)
+
     # ---- connections and time ------------------------------------------------------------------------
 
     def peer_connected(self, peer: int) -> None:
+        self.wake()
         if self.leadership is not None and peer in self.leadership.followers:
             self._replication.reconnected(peer)
         elif self._candidacy.leads_without_delay():  # votes requested before the connection were lost
@@ -298,6 +332,7 @@ class Group:
         self._node.mark(self)
 
     def peer_disconnected(self, peer: int, *, closed_by_peer: bool) -> None:
+        self.wake()
         self._replication.disconnected(peer)
         if peer == self.leader:
             self._barriers.fail_all(NotLeader(None))
@@ -309,15 +344,17 @@ class Group:
 
     def loop_was_late(self, now: float) -> None:
         """The node's loop stalled: received messages may be unread, so no peer counts as silent yet."""
+        self.wake()
         self._election.postpone(now)
         if self.leadership is not None:
             self.leadership.grace(now)
 
     def _tick_now(self) -> None:
+        self.wake()
         self.tick(self._node.clock.monotonic())
 
     def tick(self, now: float) -> None:
-        """Does what is due by the clock. Called every heartbeat, and when an election is due."""
+        """Does what is due by the clock. Called every heartbeat while awake, and when an election is due."""
         if self.stopped:
             return
         if self._owes_apply or self._is_machine_waiting:  # the disk is slow, or proposals may have expired
@@ -456,6 +493,7 @@ class Group:
         """Ends the replica for good. Every caller that waits receives an error."""
         if self.stopped:
             return
+        self.wake()
         self.stopped = why
         self.machine.close()  # first: the callbacks below must not read the state any more
         self._replication.close()
@@ -472,6 +510,7 @@ class Group:
 
     def update_role(self) -> None:
         """Adapts the group's parts to a change of the engine's role, term or leader."""
+        self.wake()
         engine = self.engine
         if self.leadership is not None and not (engine.is_leader and engine.term == self.leadership.term):
             self._stop_leading()

@@ -47,6 +47,7 @@ class LeaderTransfer:
         else:
             self._target, self._deadline, self._done, self._asked = target, deadline, done, False
             self.under_way = True
+            group.wake()
             self._node.mark(group)
 
     def advance(self) -> None:

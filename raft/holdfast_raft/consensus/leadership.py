@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from operator import attrgetter
 
 from holdfast_raft.consensus.guard import committed_index
-from holdfast_raft.consensus.progress import Progress
+from holdfast_raft.consensus.progress import Phase, Progress
 
 _MATCH = attrgetter("match")
 
@@ -26,6 +26,10 @@ class Leadership:
     def committed_index(self, own_durable_index: int) -> int:
         """The highest index that is durable on a majority. The leader counts with its own durable index."""
         return committed_index([own_durable_index, *map(_MATCH, self.followers.values())])
+
+    def all_have(self, index: int) -> bool:
+        """Whether every follower has confirmed the log up to `index`, and none is being probed."""
+        return all(p.match >= index and p.phase is Phase.REPLICATE for p in self.followers.values())
 
     def confirmed_at(self, now: float) -> float:
         """When the leader sent its latest message that a majority confirmed. For a group of one: now."""

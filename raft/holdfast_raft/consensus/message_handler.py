@@ -86,6 +86,8 @@ class MessageHandler:
         group = self._group
         if group.stopped or sender not in self._others:
             return
+        if group.asleep is not None:
+            group.wake()
         _, term, body = message
         short_path = self._short_paths.get(type(body))
         if short_path is not None and short_path(sender, term, body):
@@ -234,6 +236,8 @@ class MessageHandler:
         group, engine = self._group, self._engine
         if group.stopped or sender not in self._others:
             return 0
+        if group.asleep is not None:  # the sender is not the leader that it follows
+            group.wake()
         if beat.term == engine.term and sender == engine.leader:  # the common case
             self._election.heard_leader(now)
         elif beat.term < engine.term:

@@ -130,6 +130,7 @@ class Driver:
         self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
         self._retention = LogRetention(wal, self.groups, self._copies.table, clock, runner.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
+        self.naps = self._heartbeats.naps
         now = clock.monotonic()
         self._next_tick = now
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
@@ -441,7 +442,8 @@ class Driver:
     def _tick(self, now: float) -> None:
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
-        for group in list(self.groups.values()):
+        self._heartbeats.wake_unheard(now - self.timing.timeout_min)
+        for group in self._heartbeats.awake():
             group.tick(now)
         self.barriers.tick(now, lambda: DeadlinePassed("the deadline passed before the read was confirmed"))
         self._heartbeats.send(now)

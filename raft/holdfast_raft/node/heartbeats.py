@@ -3,21 +3,26 @@
 A heartbeat carries, for each group, the term, the commit index, and how long ago a majority confirmed the
 leader. The reply lists the groups that accept it, and the term of those that do not. Both sides also learn
 the other's wall clock. Each follower gets its own send time echoed, from which it proves the age of its state
-(consensus/reads/staleness.py).
+(consensus/reads/staleness.py). Idle groups share the handling of their heartbeats (sleep.py).
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from holdfast_raft.consensus.group import Group
+from holdfast_raft.node.sleep import Nap, SleepingFollowers, SleepingLeaders
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.messages import Heartbeat, HeartbeatReplies, Heartbeats, PeerMessage
 
 WALL_AGING = 0.05
 """A known wall clock of a peer becomes less certain by this many seconds a second."""
+SLEEP_EVERY = 4
+"""Groups fall asleep only in one of this many ticks, so that a busy group seldom sleeps between entries."""
 
+_Columns = tuple[list[int], list[int], list[int], list[int]]
 Post = Callable[[int, PeerMessage, int], bool]
 """(node, message, LSN it depends on)."""
 
@@ -48,19 +53,68 @@ class HeartbeatExchange:
         self._since_ns = int(clock.monotonic() * 1e9) or 1
         self._last_reply_ns: dict[int, int] = {}  # peer -> its own send time of its last reply
         self._walls: dict[int, _Wall] = {}
+        self._leaders: dict[tuple[int, ...], SleepingLeaders] = {}  # by their followers
+        self._followers: defaultdict[int, SleepingFollowers] = defaultdict(SleepingFollowers)  # by leader
+        self._ticks = 0
+
+    def wake_unheard(self, since: float) -> None:
+        """Wakes the groups that have not heard one of their peers after `since`."""
+        for sleepers in self._sleepers():
+            if sleepers.heard_at() <= since:
+                sleepers.wake_all()
+
+    def awake(self) -> list[Group]:
+        """The groups that do not sleep."""
+        if sum([len(sleepers.naps) for sleepers in self._sleepers()]) == len(self._groups):
+            return []
+        return [group for group in self._groups.values() if group.asleep is None]
+
+    def naps(self, within: float) -> dict[int, Nap]:
+        """Sleeping groups whose state is proven to be less than that many seconds old."""
+        now, naps = self._clock.monotonic(), {}
+        for sleepers in self._sleepers():
+            if sleepers.oldest_age(now) < within:
+                naps.update(sleepers.naps)
+        return naps
+
+    def _sleepers(self) -> list[SleepingLeaders | SleepingFollowers]:
+        return [*self._leaders.values(), *self._followers.values()]
 
     def send(self, now: float) -> None:
         """Sends the heartbeats of all groups that are led here."""
-        beats: dict[int, list[Heartbeat]] = {}
-        for group in self._groups.values():
-            beat = group.heartbeat(now)
+        self._ticks += 1
+        led = [group for group in self.awake() if group.leadership is not None]
+        if self._ticks % SLEEP_EVERY == 0:
+            self._put_leaders_to_sleep(led, now)
+        columns: defaultdict[int, _Columns] = defaultdict(lambda: ([], [], [], []))
+        for group in led:
+            beat = group.heartbeat(now) if group.asleep is None else None
             if beat is not None:
                 for peer in group.others():
-                    beats.setdefault(peer, []).append(beat)
+                    groups, terms, commit_indexes, ages_ms = columns[peer]
+                    groups.append(beat.group)
+                    terms.append(beat.term)
+                    commit_indexes.append(beat.commit_index)
+                    ages_ms.append(beat.quorum_age_ms)
+        for followers, sleepers in self._leaders.items():
+            for peer in followers if sleepers.groups else ():
+                for column, part in zip(columns[peer], sleepers.columns(now), strict=True):
+                    column.extend(part)
         now_ns = int(now * 1e9)
-        for peer, groups in beats.items():
+        for peer, beats in columns.items():
             echo_ns = self._last_reply_ns.get(peer, 0)
-            self._post(peer, Heartbeats(now_ns, echo_ns, self._clock.wall_ms(), tuple(groups)), 0)
+            self._post(peer, Heartbeats(now_ns, echo_ns, self._clock.wall_ms(), *map(tuple, beats)), 0)
+
+    def _put_leaders_to_sleep(self, led: list[Group], now: float) -> None:
+        """Keeps a record for each set of followers with an idle group. A new one has to wait for replies."""
+        known = self._leaders
+        self._leaders = {followers: sleepers for followers, sleepers in known.items() if sleepers.groups}
+        for group in led:
+            if group.leadership is not None and group.is_idle():
+                followers = tuple(sorted(group.others()))
+                if followers not in self._leaders:
+                    self._leaders[followers] = known.get(followers) or SleepingLeaders(followers)
+                self._leaders[followers].admit(group, group.leadership, now)
 
     def take(self, peer: int, message: Heartbeats) -> None:
         """Takes a peer's heartbeats and replies."""
@@ -69,15 +123,27 @@ class HeartbeatExchange:
         mine = self._since_ns <= message.echo_ns <= int(now * 1e9)
         echoed_at = message.echo_ns / 1e9 if mine else None
         self._take_wall_clock(peer, message.wall_ms, now, echoed_at)
-        accepted: list[int] = []
+        sleepers = self._followers[peer]
+        sleepers.take(message, echoed_at, now)
+        may_sleep = mine and self._ticks % SLEEP_EVERY == 0
+        asleep, lsn = sleepers.groups, sleepers.lsn
+        accepted = list(asleep)
         others: list[tuple[int, int]] = []
-        lsn = 0
-        for beat in message.groups:
+        numbers = message.groups if len(asleep) < len(message.groups) else ()
+        for row in [row for row, number in enumerate(numbers) if number not in asleep]:
+            beat = Heartbeat(
+                message.groups[row],
+                message.terms[row],
+                message.commit_indexes[row],
+                message.quorum_ages_ms[row],
+            )
             group = self._groups.get(beat.group)
             term = 0 if group is None else group.take_heartbeat(peer, beat, echoed_at, now)
             if term is None and group is not None:
                 accepted.append(beat.group)
                 lsn = max(lsn, group.journal.hard_state_lsn)
+                if may_sleep and group.commit_index == beat.commit_index and group.is_idle():
+                    sleepers.admit(group)
             else:
                 others.append((beat.group, term or 0))
         now_ns = int(self._clock.monotonic() * 1e9)
@@ -89,9 +155,14 @@ class HeartbeatExchange:
     def take_replies(self, peer: int, message: HeartbeatReplies) -> None:
         """Takes the reply to this node's heartbeats."""
         self._last_reply_ns[peer] = message.sent_at_ns
-        sent_at = message.echo_ns / 1e9
-        self._take_wall_clock(peer, message.wall_ms, self._clock.monotonic(), sent_at)
-        for number in message.accepted:
+        sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
+        self._take_wall_clock(peer, message.wall_ms, now, sent_at)
+        accepted = set(message.accepted)
+        for followers, sleepers in self._leaders.items():
+            if peer in followers:
+                sleepers.take_reply(peer, accepted, sent_at, now)
+                accepted.difference_update(sleepers.groups)
+        for number in accepted:
             group = self._groups.get(number)
             if group is not None:
                 group.heartbeat_accepted(peer, sent_at)

@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 from collections.abc import Callable, Mapping
 
@@ -59,6 +58,8 @@ class LogRetention:
         self._requested_at = float("-inf")
         self._segments = 0
         self._free_bytes = 0
+        # No log and no snapshot changes its size without a WAL record. The WAL for which room is kept:
+        self._sizes_of: tuple[int, int, int] | None = None
         self._problem = ""  # of the last job on the WAL's thread
 
     def run(self) -> bool:
@@ -79,7 +80,10 @@ class LogRetention:
 
     def _wants_snapshots(self) -> bool:
         """Whether the WAL is too long, or the disk is short of the room that it takes."""
-        self._wal.keep_free({group: self._snapshot_bytes(group) for group in self._groups})
+        sizes_of = self._wal.durable_lsn, self._wal.segment_count, len(self._groups)
+        if sizes_of != self._sizes_of or self._was_full or self._wal.files.is_tight:
+            self._sizes_of = None if self._was_full else sizes_of
+            self._wal.keep_free({group: self._snapshot_bytes(group) for group in self._groups})
         if self._clock.monotonic() > self._full_since + RELIEF_WITHIN:
             self._wal.files.kept_free = 0
         if not self._wal.files.is_tight:
@@ -95,10 +99,11 @@ class LogRetention:
     def _snapshot_bytes(self, group: int) -> int:
         """Size of the group's latest snapshot; 0: there is none that can be read."""
         replica = self._groups.get(group)
-        with contextlib.suppress(SnapshotDamaged, OSError):
-            info = replica.own_snapshot() if replica is not None else None
-            return info.bytes if info is not None else 0
-        return 0
+        try:
+            info = replica.snapshots.latest() if replica is not None else None
+        except (SnapshotDamaged, OSError):
+            return 0
+        return info.bytes if info is not None else 0
 
     def _has_room_for(self, group: int) -> bool:
         """Whether the next snapshot may fit. One that does not fit takes the last room from other files."""

@@ -91,12 +91,10 @@ def _write_index_reply(wire: pb.Message, body: m.IndexReply) -> None:
 def _write_heartbeats(wire: pb.Message, message: m.Heartbeats) -> None:
     beats = wire.heartbeats
     beats.sent_at_ns, beats.echo_ns, beats.wall_ms = message[:3]
-    if message.groups:
-        groups, terms, commit_indexes, quorum_ages_ms = zip(*message.groups, strict=True)
-        beats.groups.extend(groups)
-        beats.terms.extend(terms)
-        beats.commit_indexes.extend(commit_indexes)
-        beats.quorum_ages_ms.extend(quorum_ages_ms)
+    beats.groups.extend(message.groups)
+    beats.terms.extend(message.terms)
+    beats.commit_indexes.extend(message.commit_indexes)
+    beats.quorum_ages_ms.extend(message.quorum_ages_ms)
 
 
 def _write_commits(wire: pb.Message, message: m.Commits) -> None:
@@ -218,8 +216,7 @@ def _read_heartbeats(wire: pb.Heartbeats) -> m.Heartbeats | m.Commits:
         raise WireError("heartbeats with columns of different lengths")
     if wire.only_commits:
         return m.Commits(wire.wall_ms, tuple(zip(*columns[:3], strict=True)))
-    groups = tuple(map(m.Heartbeat, *columns))
-    return m.Heartbeats(wire.sent_at_ns, wire.echo_ns, wire.wall_ms, groups)
+    return m.Heartbeats(wire.sent_at_ns, wire.echo_ns, wire.wall_ms, *map(tuple, columns))
 
 
 def _read_heartbeat_replies(wire: pb.HeartbeatReplies) -> m.HeartbeatReplies:

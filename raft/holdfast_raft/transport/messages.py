@@ -225,12 +225,15 @@ class Heartbeat(NamedTuple):
 
 
 class Heartbeats(NamedTuple):
-    """One message to a peer for all groups that the sender leads."""
+    """One message to a peer for all groups that the sender leads, with a column for each field of Heartbeat."""
 
     sent_at_ns: int
     echo_ns: int
     wall_ms: int
-    groups: tuple[Heartbeat, ...]
+    groups: tuple[int, ...]
+    terms: tuple[int, ...] = ()
+    commit_indexes: tuple[int, ...] = ()
+    quorum_ages_ms: tuple[int, ...] = ()
 
 
 class HeartbeatReplies(NamedTuple):

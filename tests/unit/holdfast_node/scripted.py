@@ -91,6 +91,7 @@ class Group:
         self.term = 1
         self.applied_index = 0
         self.stopped = ""
+        self.asleep: object = None
         self.quorum = True
         self.recovering = False
         self.known_age_ms: int | None = 5

@@ -40,6 +40,8 @@ class Barriers:
         On the leader `index` is applied by then; on a follower the caller waits until it is.
         """
         group = self._group
+        if group.asleep is not None:
+            group.wake()
         if group.stopped:
             answer(done, Stopped(group.stopped))
         elif group.is_leader and group.engine.is_leader:  # the engine is the first to know of a new leader
@@ -108,5 +110,7 @@ class Barriers:
         return group.engine.term, group.engine.commit_index
 
     def confirmed(self, sent_at: float) -> None:
+        if self._group.asleep is not None:
+            self._group.wake()
         if self._group.leadership is not None:
             self._group.leadership.round_confirmed(sent_at)

@@ -2,6 +2,7 @@
 
 - The leader's state is as old as the latest confirmation of its leadership by a majority.
 - A follower derives a proven age from the leader's heartbeats (staleness.py).
+- For a sleeping replica the latest heartbeat exchange of its node gives the same ages (node/sleep.py).
 - After a restart, until a leader is known, the notes of the earlier process give an estimate
   (after_restart.py).
 """
@@ -31,7 +32,10 @@ class Freshness:
     def has_quorum(self) -> bool:
         """Whether a majority has confirmed the leader within the longest election timeout."""
         now = self._clock.monotonic()
-        leadership = self._group.leadership
+        group = self._group
+        if group.asleep is not None:
+            return group.asleep.age(group.id, now) <= self._timeout_max
+        leadership = group.leadership
         if leadership is not None:
             return now - leadership.confirmed_at(now) <= self._timeout_max
         age = self.contact.leadership_age(now)
@@ -41,6 +45,8 @@ class Freshness:
         """Proven upper bound of the applied state's age, in ms. None: there is no proof."""
         now = self._clock.monotonic()
         group = self._group
+        if group.asleep is not None:
+            return int(group.asleep.age(group.id, now) * 1000) + 1
         leadership = group.leadership
         if leadership is not None:
             if not group.is_leader or group.applied_index < group.commit_index:
@@ -61,7 +67,7 @@ class Freshness:
 
     def is_recovering(self) -> bool:
         """Whether the state may lack entries from before the restart, so that it must not be read."""
-        if self._group.applied_index >= self.recall.reads_from:
+        if self._group.engine.applied_index >= self.recall.reads_from:
             return False
         self.note_age()  # a leader may just have proven that nothing is missing
         return self._group.applied_index < self.recall.reads_from
@@ -70,4 +76,4 @@ class Freshness:
         """Once a second: keeps the proven age, if there is one, for the next process."""
         proven = self.staleness_ms()
         if proven is not None:
-            self.recall.proven(proven, self._group.journal, self._group.applied_index)
+            self.recall.proven(proven, self._group.journal, self._group.engine.applied_index)

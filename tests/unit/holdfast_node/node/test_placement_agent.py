@@ -57,6 +57,24 @@ def test_every_node_reports_to_the_placement_group_regularly() -> None:
     assert sum(sender == 3 for sender, _ in found) >= 3
 
 
+def test_a_sleeping_replica_keeps_its_report_until_its_load_changes_or_its_peers_fall_silent() -> None:
+    cluster = Cores()
+    cluster.led()
+    cluster.world.run_for(2)
+    leader = cluster.leader(SOURCE)
+    assert isinstance(leader, Core)
+    before = replica_of(leader)
+    cluster.world.run_for(REPORT_EVERY)
+    assert replica_of(leader) is before
+
+    leader.core.agent._figures.shard_load = lambda _: {"operations_per_s": 7}
+    assert replica_of(leader).operations_per_s == 7
+
+    cluster.isolate(leader)
+    cluster.world.run_for(0.31)
+    assert replica_of(leader).staleness_ms > 300
+
+
 def test_a_change_is_reported_soon_and_once() -> None:
     """Changes that come together share one report, long before the next regular one."""
     cluster = Cores()

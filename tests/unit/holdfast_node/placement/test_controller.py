@@ -434,6 +434,31 @@ def test_the_planner_remembers_reported_loads_while_it_leads() -> None:
     assert world.controller.memory.recent == ()
 
 
+@pytest.mark.parametrize(("ops_per_s", "keys", "rounds"), [(0, 0, 1), (0, 1, 2), (7, 0, 2)])
+def test_slow_policies_pause_only_while_a_cluster_without_load_stays_as_it_is(
+    ops_per_s: int, keys: int, rounds: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World()
+    world.report_everywhere(operations_per_s=ops_per_s)
+    loads, ran = world.controller.loads, []
+
+    def slow_loads() -> object:
+        world.clock.now += 0.01
+        ran.append(world.clock.now)
+        return loads()
+
+    monkeypatch.setattr(world.controller, "loads", slow_loads)
+    world.wait(1.1)
+    world.report_everywhere(operations_per_s=ops_per_s, keys=keys)
+    world.wait(1.1)
+    assert len(ran) == rounds
+
+    for _ in range(4):
+        world.report_everywhere(operations_per_s=ops_per_s, keys=keys)
+        world.wait(1.1)
+    assert len(ran) > rounds
+
+
 def test_the_load_of_a_node_includes_all_its_replicas() -> None:
     """Bytes count on every node with a replica."""
     world = World()

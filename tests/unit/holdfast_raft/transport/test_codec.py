@@ -53,10 +53,16 @@ BODIES = {
     ),
     m.CopyRefused: st.builds(m.CopyRefused, U64, st.text(max_size=20)),
 }
-BEAT = st.builds(m.Heartbeat, U64, U64, U64, U32)
+BEATS = st.lists(st.builds(m.Heartbeat, U64, U64, U64, U32), max_size=3)
+
+
+def heartbeats(sent_at_ns: int, echo_ns: int, wall_ms: int, beats: list[m.Heartbeat]) -> m.Heartbeats:
+    return m.Heartbeats(sent_at_ns, echo_ns, wall_ms, *(zip(*beats, strict=True) if beats else [()]))
+
+
 NODE_MESSAGES = {
     m.RaftMessage: st.builds(m.RaftMessage, U64, U64, st.one_of(*BODIES.values())),
-    m.Heartbeats: st.builds(m.Heartbeats, U64, U64, U64, st.lists(BEAT, max_size=3).map(tuple)),
+    m.Heartbeats: st.builds(heartbeats, U64, U64, U64, BEATS),
     m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS),
     m.Commits: st.builds(m.Commits, U64, st.lists(st.tuples(U64, U64, U64), max_size=3).map(tuple)),
     m.Confirm: st.builds(m.Confirm, NONCE, PAIRS),

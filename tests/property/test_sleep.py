@@ -1,0 +1,101 @@
+"""A cluster whose idle groups sleep behaves exactly as one whose groups never do."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from holdfast_raft.consensus.group import Group
+from holdfast_raft.node import driver
+
+from tests.sim.cluster import Cluster
+
+GROUP, STEPS = 2, 80
+ACTS = ("write", "barrier", "wait", "transfer", "cut", "heal", "heal", "kill", "pause", *["nothing"] * 6)
+
+
+@pytest.fixture(autouse=True)
+def steady_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each process has one election timeout: a sleeping group draws fewer random numbers."""
+    start = driver.Driver.__init__
+
+    def with_one_number(self: driver.Driver, me: int, **parts) -> None:
+        number = parts["rng"].random()
+        parts["rng"].random = lambda: number
+        start(self, me, **parts)
+
+    monkeypatch.setattr(driver.Driver, "__init__", with_one_number)
+
+
+def act(cluster: Cluster, rng: random.Random, seen: list[object]) -> None:
+    node, other = rng.sample(list(cluster.nodes.values()), 2)
+    kind, world = rng.choice(ACTS), cluster.world
+
+    def note(outcome: object) -> None:
+        seen.append((kind, world.now, repr(outcome)))
+
+    if node.driver is None:
+        node.start()
+    elif kind == "write":
+        (cluster.leader() or node).group().propose(b"entry", None, node.monotonic() + 0.2, note)
+    elif kind == "barrier":
+        node.group().barrier(node.monotonic() + 0.2, note)
+    elif kind == "wait":
+        node.group().wait_applied(node.group().applied_index + 1, node.monotonic() + 0.1, note)
+    elif kind == "transfer":
+        node.group().transfer(other.number, node.monotonic() + 0.1, note)
+    elif kind == "cut":
+        cluster.network.cut(node.number, other.number)
+    elif kind == "heal":
+        cluster.rejoin(node)
+        cluster.rejoin(other)
+    elif kind == "kill":
+        node.kill()
+    elif kind == "pause":
+        world.pause(node.number)
+        world.run_for(rng.uniform(0.05, 0.8))
+        world.resume(node.number)
+
+
+def run(seed: int) -> tuple[list[object], set[bool]]:
+    """All that callers saw, and for the replicas that were seen asleep, whether they led."""
+    cluster, rng = Cluster(seed, nodes=(3, 5)[seed % 2]), random.Random(seed)
+    seen: list[object] = []
+    slept = set()
+    for _ in range(STEPS):
+        for _ in range(4):
+            cluster.world.run_for(rng.uniform(0, 0.25))
+            for group in [node.group(GROUP) for node in cluster.nodes.values() if node.driver is not None]:
+                seen.append((group.status(), group.staleness_ms(), group.age_ms()))
+                if group.asleep is not None:
+                    slept.add(group.is_leader)
+        act(cluster, rng, seen)
+    return seen, slept
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_sleep_changes_no_outcome_election_or_age(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    with_sleep, slept = run(seed)
+    monkeypatch.setattr(Group, "is_idle", lambda _: False)
+    without_sleep, _ = run(seed)
+
+    assert slept == {True, False}
+    assert with_sleep == without_sleep
+
+
+def test_a_group_wakes_alone_when_a_peer_no_longer_has_it() -> None:
+    """The exchanges of the other groups prove nothing for it."""
+    cluster = Cluster(groups=(2, 3, 4))
+    leader = cluster.elect(2)
+    cluster.world.run_for(2)
+    assert all(node.group(n).asleep is not None for node in cluster.nodes.values() for n in (2, 3, 4))
+
+    leader.driver.retire_group(3)
+    for node in cluster.others(leader):
+        node.driver.retire_group(4)
+    cluster.world.run_for(0.29)
+
+    assert all(node.group(2).asleep is not None for node in cluster.nodes.values())
+    assert leader.group(2).staleness_ms() < 100
+    assert leader.group(4).staleness_ms() > 280
+    assert all(node.group(3).staleness_ms() > 280 for node in cluster.others(leader))
