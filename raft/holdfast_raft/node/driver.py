@@ -34,6 +34,7 @@ from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
 from holdfast_raft.node.replicas import Replicas
+from holdfast_raft.node.sleep import Nap
 from holdfast_raft.node.wal_sync import WalSync
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import Runner
@@ -130,7 +131,6 @@ class Driver:
         self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
         self._retention = LogRetention(wal, self.groups, self._copies.table, clock, runner.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
-        self.naps = self._heartbeats.naps
         now = clock.monotonic()
         self._next_tick = now
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
@@ -313,6 +313,10 @@ class Driver:
             self._turn_soon = True
             self._runner.soon(self._run_turn)
 
+    def naps(self, within: float) -> dict[int, Nap]:
+        """Sleeping groups whose state is proven to be less than that many seconds old."""
+        return self._heartbeats.naps(within)
+
     def peer_walls_ms(self) -> dict[int, int]:
         """The current wall clock of each connected peer in ms, derived from its heartbeats and replies."""
         walls = self._heartbeats.walls_ms()
@@ -381,7 +385,8 @@ class Driver:
             heapq.heappop(timers)[2]()
         if now >= self._next_tick:
             self._tick(now)
-        self._run_groups()
+        if self._marked or self._log_marked:
+            self._run_groups()
         self._copies.turn()
         for peer, confirm in self.barriers.requests(now, self._transport.is_connected):
             self.post(peer, confirm, 0)

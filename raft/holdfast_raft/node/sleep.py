@@ -24,7 +24,7 @@ from holdfast_raft.transport.messages import Heartbeats
 
 
 class Nap(NamedTuple):
-    """One sleep of one group, during which its log and state stay as they are. Each sleep has its own object."""
+    """One sleep of a group, in which its log and state stay as they are. Each sleep has its own object."""
 
     group: int
     term: int

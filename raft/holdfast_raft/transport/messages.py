@@ -225,7 +225,7 @@ class Heartbeat(NamedTuple):
 
 
 class Heartbeats(NamedTuple):
-    """One message to a peer for all groups that the sender leads, with a column for each field of Heartbeat."""
+    """One message to a peer for all groups that the sender leads. Each field of Heartbeat is a column."""
 
     sent_at_ns: int
     echo_ns: int

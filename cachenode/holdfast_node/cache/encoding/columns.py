@@ -6,7 +6,7 @@ Each check covers a whole column in one call, so a row costs a fraction of a mes
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
@@ -24,22 +24,20 @@ from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
 
 # Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
 _SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
+# Built by position. The constructors fill all defaults, at three times the cost.
+_new = tuple.__new__
+_DEFAULTS = tuple(Op(0, 0, b""))
+_BEFORE_LEVEL, _AFTER_LEVEL, _AFTER_NOT_AFTER = _DEFAULTS[3:10], _DEFAULTS[13:-1], _DEFAULTS[4:-1]
 
 
 def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
     """Raises DecodeError."""
-    places, get = _places("get_many", message, message.get_many, units), message.get_many.get
+    part = message.get_many
+    places, get = _places("get_many", message, part, units), part.get
     check_known("get_many.get", get)
-    level, bound_ms, fallback = checked_level("get_many.get.", get.level, get.bound_ms, get.or_linearizable)
-    return Op(
-        sequence,
-        GET_MANY,
-        b"",
-        level=level,
-        bound_ms=bound_ms,
-        or_linearizable=fallback,
-        many=Columns(places),
-    )
+    how = checked_level("get_many.get.", get.level, get.bound_ms, get.or_linearizable)
+    many = _new(Columns, (places, (), (), (), (), ()))
+    return _new(Op, (sequence, GET_MANY, b"", *_BEFORE_LEVEL, *how, *_AFTER_LEVEL, many))
 
 
 def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:
@@ -56,13 +54,13 @@ def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units
         raise DecodeError("put_many", f"needs {len(places)} rows in every column, one for each key")
     checked_value("put_many.values", max(values, key=len))
     for field, numbers in (("sequences", sequences), ("not_after_ms", not_afters)):
-        if not min(numbers) or max(numbers) > INT64_MAX:
+        if 0 in numbers or (latest := max(numbers)) > INT64_MAX:
             raise DecodeError(f"put_many.{field}", "must be at least 1 and below 2^63")
-    for ttl_ms in dict.fromkeys(ttls):
+    for ttl_ms in ttls and dict.fromkeys(ttls):
         checked_ttl("put_many.ttl_ms", ttl_ms)
     checks = list(map(zlib.crc32, values, map(zlib.crc32, places)))
-    many = Columns(places, sequences, not_afters, checks, values, ttls)
-    return Op(sequence, PUT_MANY, b"", max(not_afters), many=many)
+    many = _new(Columns, (places, sequences, not_afters, checks, values, ttls))
+    return _new(Op, (sequence, PUT_MANY, b"", latest, *_AFTER_NOT_AFTER, many))
 
 
 def _places(
@@ -71,9 +69,10 @@ def _places(
     if message.key or message.not_after_ms:
         raise DecodeError("key" if message.key else "not_after_ms", f"must be absent with {name}")
     check_known(name, part)
-    if not 0 < len(part.keys) <= limits.ENTRY_KEYS_MAX:
-        raise DecodeError(f"{name}.keys", f"must be 1 to {limits.ENTRY_KEYS_MAX}, not {len(part.keys)}")
-    keys = part.keys[:]
+    column = part.keys
+    if not 0 < len(column) <= limits.ENTRY_KEYS_MAX:
+        raise DecodeError(f"{name}.keys", f"must be 1 to {limits.ENTRY_KEYS_MAX}, not {len(column)}")
+    keys = column[:]
     worst = max(keys, key=len) if all(keys) else b""
     if not 0 < len(worst) <= limits.KEY_BYTES_MAX:
         raise key_problem(f"{name}.keys", worst)
@@ -85,7 +84,7 @@ def _varint_bytes(number: int) -> int:
 
 
 def decode_plain_puts(
-    messages: Iterable[pb.Operation], operations: Sequence[bytes], units: Units | None
+    run: Sequence[pb.Operation], operations: Sequence[bytes], units: Units | None
 ) -> Columns | None:
     """Decodes a run that consists of plain puts; None: the operations must be decoded one by one.
 
@@ -93,7 +92,6 @@ def decode_plain_puts(
     that: these fields alone account for all bytes, so there is no other field in any operation, known or
     unknown.
     """
-    run = list(messages)  # a protobuf container creates new objects in each iteration
     if len(run) < 2:  # columns would cost more than they save
         return None
     sequences, keys = [m.sequence for m in run], [m.key for m in run]

@@ -20,6 +20,7 @@ from holdfast._session.call import SESSION, Call, Frame, HedgedRead
 from holdfast._session.streams import frames
 from holdfast._session.streams.frames import Rows
 from holdfast._session.streams.listener import StreamListener
+from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.link import Link
 from holdfast._shared.network.channels import BytesStream
@@ -27,9 +28,10 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.types import Served
 
-# A node accepts 4096. Smaller frames keep client, leader and followers busy at the same time: with one frame
-# for 256 callers, each side would wait for the others in turn.
+# For one shard. Smaller frames keep client, leader and followers busy at the same time: with one frame for
+# 256 callers, each side would wait for the others in turn.
 FRAME_OPERATIONS_MAX: Final = 128
+WIDE_FRAME_OPERATIONS_MAX: Final = 512  # for all shards together; a node accepts 4096
 SMALL_FRAMES_IN_FLIGHT: Final = 3
 # The longest pause between small frames while one is unanswered, and at most half of the time a frame takes
 # to be answered. A frame costs client and node, and a write's log entry three nodes, as much as about fifty
@@ -39,7 +41,7 @@ FRAME_PAUSE_S: Final = 0.005
 PAUSE_SHARE: Final = 0.5
 ANSWER_TIME_WEIGHT: Final = 0.1  # of the newest frame in the average answer time
 WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the rest is for the node
-FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with keys and token below the node's limit of 4 MiB
+FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with the token below the node's limit of 4 MiB
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
 
 
@@ -60,7 +62,8 @@ class NodeStream(Link):
         self._listener = listener
         self._takes_columns = False
         self._queues: dict[str, list[Call]] = {}  # by namespace: a frame has only one
-        self._packed_at = 0.0
+        self._latest = Frame(0, 0.0)
+        self._is_hurried = False  # a queued call has little time left
         self._answer_time_s: float | None = None  # moving average: from packing a frame to its last answer
         self._is_unresponsive = False
         self._has_hedged = False  # `outstanding` may contain a HedgedRead
@@ -75,12 +78,15 @@ class NodeStream(Link):
         time.
         """
         queue = self._queues.get(call.namespace)
-        call.queued_at = now
+        call.queued_at, left_s = now, call.deadline - now
+        if left_s < pacing.HURRIED_S and not self._is_hurried:
+            self._is_hurried = True
+            self._wake_up()
         if not queue:
             self._queues[call.namespace] = [call]
             self._wake_up()
         else:
-            bearable = WAIT_SHARE * (call.deadline - now)
+            bearable = WAIT_SHARE * left_s
             if now - queue[0].queued_at > bearable and not (call.attempts or call.paced):
                 queue = self._queues[call.namespace] = [other for other in queue if not other.done()]
                 waits = self._queue_delay(queue, now)
@@ -88,7 +94,7 @@ class NodeStream(Link):
                     self._refuse(call, len(queue), waits)
                     return
             queue.append(call)
-            if len(queue) == FRAME_OPERATIONS_MAX:
+            if not len(queue) % FRAME_OPERATIONS_MAX:
                 self._wake_up()
 
     def _queue_delay(self, queue: list[Call], now: float) -> float:
@@ -109,19 +115,23 @@ class NodeStream(Link):
 
         A smaller one is sent if no frame is in flight, or if only a few are and the last one was sent a
         moment ago. So a program whose answers arrive one by one still sends frames of several operations, and
-        a slow answer delays the others only briefly.
+        a slow answer delays the others only briefly. A frame costs the nodes a log entry or a read round for
+        each of its shards. So the more shards are working on the last frame, the more the next one collects.
         """
         if not self._queues:
             return False
         if self._in_flight == 0:
             return True
-        if len(next(iter(self._queues.values()))) >= FRAME_OPERATIONS_MAX:
-            return self._in_flight < self._window
-        if self._in_flight >= min(SMALL_FRAMES_IN_FLIGHT, self._window):
+        queued = len(next(iter(self._queues.values())))
+        is_small = queued < FRAME_OPERATIONS_MAX
+        if self._in_flight >= self._window or (is_small and self._in_flight >= SMALL_FRAMES_IN_FLIGHT):
             return False
+        shards = 1 if self._is_hurried else len(self._latest.groups) or 1
+        if queued >= min(shards * FRAME_OPERATIONS_MAX, WIDE_FRAME_OPERATIONS_MAX):
+            return True
         answer_time_s = self._answer_time_s
         pause = FRAME_PAUSE_S if answer_time_s is None else min(FRAME_PAUSE_S, PAUSE_SHARE * answer_time_s)
-        left = self._packed_at + pause - self._loop.time()
+        left = self._latest.packed_at + pacing.pause_s(pause, shards) - self._loop.time()
         if left > 0 and self._pause is None:
             self._pause = self._loop.call_later(left, self._wake_up)
         return left <= 0
@@ -135,7 +145,7 @@ class NodeStream(Link):
         calls: list[Call] = []
         now = self._loop.time()
         frame, size, deadline, with_token = Frame(0, now), 0, 0.0, False
-        outstanding = self.outstanding
+        outstanding, room = self.outstanding, _room(queue)
         for at, call in enumerate(queue):
             if call.done():  # cancelled by its caller, or past its deadline
                 continue
@@ -144,8 +154,8 @@ class NodeStream(Link):
                 outstanding[call.sequence] = call
                 continue
             kind = call.kind
-            size += len(kind[0] if type(kind) is tuple else kind)
-            if calls and (size > FRAME_BYTES_MAX or len(calls) >= FRAME_OPERATIONS_MAX):
+            size += len(call.key) + len(kind[0] if type(kind) is tuple else kind)
+            if calls and (size > FRAME_BYTES_MAX or at >= room):
                 self._queues[namespace] = queue[at:]
                 break
             call.frame = frame
@@ -154,12 +164,15 @@ class NodeStream(Link):
                 deadline = call.deadline
             if call.level == SESSION:
                 with_token = True
+        if not self._queues:
+            self._is_hurried = False
         if not calls:
             return b""
         parts = self._operations(calls, frame)
         frame.unanswered = len(parts)
         self._frame_sent(now)
-        self._packed_at = now
+        frame.groups = {call.group for call in calls}
+        self._latest = frame
         token, answered_below = self._listener.frame_header(with_token)
         timeout_ms = max(1, int(1000 * (deadline - now)))
         return wire.frame(namespace, parts, token, answered_below, timeout_ms)
@@ -209,27 +222,34 @@ class NodeStream(Link):
         if self._is_unresponsive and not response.pong:
             self._is_unresponsive = False
             self._listener.on_responsive(self)
-        pop = self.outstanding.pop
         for answers in response.answers:
-            served = self._listener.on_answers(self, answers)
-            for result in answers.results:
-                call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
-                if call is None:
-                    continue
-                frame = call.frame
-                if frame is not None:
-                    frame.unanswered -= 1
-                    if not frame.unanswered:
-                        self._finish(frame)
-                if isinstance(call, Rows):
-                    self._settle_rows(call, result, served)
-                elif result.HasField("error"):
-                    self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
-                else:
-                    call.table.pop(call.sequence, None)
-                    if not call.done():
-                        call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
+            self._settle(answers)
+        if self._latest.groups and self._queues:
+            self._wake_up()  # the pause may have become shorter
         self._listener.on_response_end()
+
+    def _settle(self, answers: Any) -> None:
+        """Ends or retries the calls with these results, which are of one frame and group."""
+        served, pop, frame = self._listener.on_answers(self, answers), self.outstanding.pop, None
+        for result in answers.results:
+            call = pop(result.sequence, None) or frames.take_row(self.outstanding, result.sequence)
+            if call is None:
+                continue
+            frame = call.frame
+            if frame is not None:
+                frame.unanswered -= 1
+                if not frame.unanswered:
+                    self._finish(frame)
+            if isinstance(call, Rows):
+                self._settle_rows(call, result, served)
+            elif result.HasField("error"):
+                self._listener.on_failure(call, self, wire.failure(result.error, result.revision))
+            else:
+                call.table.pop(call.sequence, None)
+                if not call.done():
+                    call.set_result((result, served))  # type: ignore[union-attr]  # a HedgedRead is done
+        if frame is not None:
+            frame.groups.discard(answers.token.group)
 
     def _settle_rows(self, rows: Rows, result: wire.Result, served: Served) -> None:
         left = iter(rows.settle(result.many, served))
@@ -238,6 +258,7 @@ class NodeStream(Link):
         self._listener.on_rows(len(result.many.revisions), list(left))
 
     def _finish(self, frame: Frame) -> None:
+        frame.groups.clear()  # a refusal names no group
         took, average = self._loop.time() - frame.packed_at, self._answer_time_s
         self._answer_time_s = took if average is None else average + ANSWER_TIME_WEIGHT * (took - average)
         self._frame_answered(more_wait=bool(self._queues))
@@ -266,3 +287,17 @@ class NodeStream(Link):
             f"<NodeStream {self.address} node {self.node} {state}, {self._in_flight}/{self._window} frames,"
             f" {len(self.outstanding)} sent, {waiting} waiting>"
         )
+
+
+def _room(queue: list[Call]) -> int:
+    """The position in the queue at which the next frame must end."""
+    if len(queue) > FRAME_OPERATIONS_MAX:
+        counts: dict[int, int] = {}
+        taken = 0
+        for at, call in enumerate(queue):
+            if not call.done():
+                count = counts[call.group] = counts.get(call.group, 0) + 1
+                taken += 1
+                if count > FRAME_OPERATIONS_MAX or taken > WIDE_FRAME_OPERATIONS_MAX:
+                    return at
+    return len(queue)
