@@ -100,7 +100,7 @@ class LogRetention:
         """Size of the group's latest snapshot; 0: there is none that can be read."""
         replica = self._groups.get(group)
         try:
-            info = replica.snapshots.latest() if replica is not None else None
+            info = replica.own_snapshot() if replica is not None else None
         except (SnapshotDamaged, OSError):
             return 0
         return info.bytes if info is not None else 0

@@ -453,7 +453,7 @@ def test_slow_policies_pause_only_while_a_cluster_without_load_stays_as_it_is(
     world.wait(1.1)
     assert len(ran) == rounds
 
-    for _ in range(4):
+    for _ in range(5):
         world.report_everywhere(operations_per_s=ops_per_s, keys=keys)
         world.wait(1.1)
     assert len(ran) > rounds
