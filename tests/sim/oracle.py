@@ -74,7 +74,7 @@ class Oracle:
         self.found: Violation | None = None
         self.disk_faulty: set[int] = set()
         """Nodes with a failing disk. Their processes may end because of it."""
-        self.ages = 0
+        self.ages = self.ages_asleep = 0
         self.leader_changes = 0
         self._watched: dict[int, _Watched] = {}
         self._events = 0
@@ -194,6 +194,7 @@ class Oracle:
         if age_ms is None:
             return
         self.ages += 1
+        self.ages_asleep += group.asleep is not None
         least = book.acknowledged_before(self._cluster.world.now - age_ms / 1000)
         if group.applied_index < least:
             raise Violation(

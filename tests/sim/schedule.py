@@ -301,6 +301,7 @@ class Schedule:
         counts["snapshots taken"] = cluster.taken
         counts["snapshots installed"] = cluster.installed
         counts["ages checked"] = oracle.ages
+        counts["ages checked asleep"] = oracle.ages_asleep
         counts["messages delivered"] = network.delivered
         counts["messages lost"] = network.lost
         counts["messages coalesced"] = network.coalesced
