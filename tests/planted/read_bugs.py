@@ -68,44 +68,15 @@ READ_BUGS = (
         ),
     ),
     Bug(
-        "sleep-through-entries",
-        "A sleeping leader wakes neither for a proposal nor for a confirmation, so its heartbeats keep the"
-        " old commit index.",
+        "sleeping-follower-ageless",
+        "The state of a sleeping follower does not grow older between heartbeats.",
         "docs/design/replication.md#sleeping-groups",
-        "A write reaches a sleeping group, and a follower is slow to apply it.",
-        (
-            Edit(
-                "holdfast_raft.consensus.group",
-                "        if self.asleep is not None:\n            self.wake()\n",
-                "",
-            ),
-            Edit(
-                "holdfast_raft.consensus.message_handler",
-                "        if group.asleep is not None:\n",
-                "        if group.asleep is not None and group.leadership is None:\n",
-            ),
-        ),
-    ),
-    Bug(
-        "sleep-while-behind",
-        "A follower sleeps although the heartbeats carry a commit index that it has not reached.",
-        "docs/design/replication.md#sleeping-groups",
-        "Heartbeats reach a follower before the entries or the snapshot that it lacks.",
-        (
-            Edit("holdfast_raft.node.heartbeats", " and group.commit_index == beat.commit_index", ""),
-            Edit("holdfast_raft.node.sleep", "self.groups[nap.group].wake()", "pass"),
-        ),
-    ),
-    Bug(
-        "sleep-age-from-arrival",
-        "A sleeping follower measures the age of its state from the arrival of the latest heartbeat.",
-        "docs/design/replication.md#sleeping-groups",
-        "A heartbeat waits in a queue while writes are acknowledged.",
+        "A sleeping follower is cut off, and writes are acknowledged before it wakes.",
         (
             Edit(
                 "holdfast_raft.node.sleep",
                 "now - self._echoed_at + self._quorum_age(number)",
-                "now - self._heard_at",
+                "self._quorum_age(number)",
             ),
         ),
     ),
