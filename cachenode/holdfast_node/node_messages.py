@@ -407,7 +407,7 @@ def _read_report(message: pb.Report) -> Report:
     )
     for field in pb.Report.DESCRIPTOR.fields:
         if field.name != "replicas":
-            message.ClearField(field.name)
+            message.ClearField(field.name)  # type: ignore[arg-type]  # the stubs list the names
     return report._replace(replicas=_read_replicas(message.SerializeToString()))
 
 
