@@ -17,6 +17,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
+from holdfast_raft.node.nap_cache import NapCache
 from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
@@ -25,7 +26,6 @@ from holdfast_node.config import Config
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.node.nap_cache import NapCache
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
 from holdfast_node.rpc.placement.node_view import NodeView

@@ -75,6 +75,7 @@ def run(seed: int) -> tuple[list[object], set[bool]]:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_sleep_changes_no_outcome_election_or_age(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Under the same writes, reads, transfers, cuts, pauses and restarts."""
     with_sleep, slept = run(seed)
     monkeypatch.setattr(Group, "is_idle", lambda _: False)
     without_sleep, _ = run(seed)

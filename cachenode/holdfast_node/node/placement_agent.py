@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from holdfast_raft.node.driver import Driver
+from holdfast_raft.node.nap_cache import NapCache
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node import node_messages
@@ -23,7 +24,6 @@ from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.local_replicas import LocalReplicas
-from holdfast_node.node.nap_cache import NapCache
 from holdfast_node.node_messages import ClusterMetadata, CopyReport, NodeMessage, Order, ReplicaReport, Report
 from holdfast_node.placement.plan_steps import MERGE_STALE_MS_MAX
 from holdfast_node.shard.shard import Shard

@@ -58,6 +58,7 @@ def test_every_node_reports_to_the_placement_group_regularly() -> None:
 
 
 def test_a_sleeping_replica_keeps_its_report_until_its_load_changes_or_its_peers_fall_silent() -> None:
+    """Neither of them is an entry in its log."""
     cluster = Cores()
     cluster.led()
     cluster.world.run_for(2)

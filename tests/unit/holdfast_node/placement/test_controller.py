@@ -438,6 +438,7 @@ def test_the_planner_remembers_reported_loads_while_it_leads() -> None:
 def test_slow_policies_pause_only_while_a_cluster_without_load_stays_as_it_is(
     ops_per_s: int, keys: int, rounds: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """And only for some seconds, because policies also decide by the time."""
     world = World()
     world.report_everywhere(operations_per_s=ops_per_s)
     loads, ran = world.controller.loads, []

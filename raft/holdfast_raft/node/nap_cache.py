@@ -1,4 +1,4 @@
-"""Remembers what was derived from a replica for as long as its group sleeps (holdfast_raft/node/sleep.py)."""
+"""Remembers what was derived from a replica for as long as its group sleeps (sleep.py)."""
 
 from __future__ import annotations
 
