@@ -68,6 +68,19 @@ READ_BUGS = (
         ),
     ),
     Bug(
+        "sleeping-follower-ageless",
+        "The state of a sleeping follower does not grow older between heartbeats.",
+        "docs/design/replication.md#sleeping-groups",
+        "A sleeping follower is cut off, and writes are acknowledged before it wakes.",
+        (
+            Edit(
+                "holdfast_raft.node.sleep",
+                "now - self._echoed_at + self._quorum_age(number)",
+                "self._quorum_age(number)",
+            ),
+        ),
+    ),
+    Bug(
         "session-token-ignored",
         "A follower serves session reads without checking their token.",
         "docs/design/replication.md#reads",

@@ -34,6 +34,7 @@ from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
 from holdfast_raft.node.replicas import Replicas
+from holdfast_raft.node.sleep import Nap
 from holdfast_raft.node.wal_sync import WalSync
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import Runner
@@ -318,6 +319,10 @@ class Driver:
             self._turn_soon = True
             self._runner.soon(self._run_turn)
 
+    def naps(self, within: float) -> dict[int, Nap]:
+        """Sleeping groups whose state is proven to be less than that many seconds old."""
+        return self._heartbeats.naps(within)
+
     def peer_walls_ms(self) -> dict[int, int]:
         """The current wall clock of each connected peer in ms, derived from its heartbeats and replies."""
         walls = self._heartbeats.walls_ms()
@@ -447,7 +452,8 @@ class Driver:
     def _tick(self, now: float) -> None:
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
-        for group in list(self.groups.values()):
+        self._heartbeats.wake_unheard(now - self.timing.timeout_min)
+        for group in self._heartbeats.awake():
             group.tick(now)
         self.barriers.tick(now, lambda: DeadlinePassed("the deadline passed before the read was confirmed"))
         self._heartbeats.send(now)

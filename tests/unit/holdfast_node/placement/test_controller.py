@@ -421,6 +421,45 @@ def test_the_latest_report_of_a_leader_counts() -> None:
     assert (world.controller.loads().shards[2].leader, world.controller.loads().shards[2].keys) == (1, 5)
 
 
+def test_the_planner_remembers_reported_loads_while_it_leads() -> None:
+    """With the spare CPU of each node. After a change of the leader they would be out of date."""
+    world = World()
+    world.controller.receive_report(1, Report(101, 1 << 30, (), spare_cpu_percent=120))
+    world.wait(1.5)
+    assert [loads.node(1).spare_cpu_percent for loads in world.controller.memory.recent] == [120, 120]
+
+    world.group.depose(2)
+    world.wait(0.5)
+
+    assert world.controller.memory.recent == ()
+
+
+@pytest.mark.parametrize(("ops_per_s", "keys", "rounds"), [(0, 0, 1), (0, 1, 2), (7, 0, 2)])
+def test_slow_policies_pause_only_while_a_cluster_without_load_stays_as_it_is(
+    ops_per_s: int, keys: int, rounds: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """And only for some seconds, because policies also decide by the time."""
+    world = World()
+    world.report_everywhere(operations_per_s=ops_per_s)
+    loads, ran = world.controller.loads, []
+
+    def slow_loads() -> object:
+        world.clock.now += 0.01
+        ran.append(world.clock.now)
+        return loads()
+
+    monkeypatch.setattr(world.controller, "loads", slow_loads)
+    world.wait(1.1)
+    world.report_everywhere(operations_per_s=ops_per_s, keys=keys)
+    world.wait(1.1)
+    assert len(ran) == rounds
+
+    for _ in range(5):
+        world.report_everywhere(operations_per_s=ops_per_s, keys=keys)
+        world.wait(1.1)
+    assert len(ran) > rounds
+
+
 def test_the_load_of_a_node_includes_all_its_replicas() -> None:
     """Bytes count on every node with a replica."""
     world = World()
