@@ -10,7 +10,6 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from holdfast_raft.consensus.commit_notices import CommitNotices
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.engine import Engine
 from holdfast_raft.consensus.leadership import Leadership
@@ -29,6 +28,14 @@ class Post(Protocol):
     """Queues a message for a peer, which leaves once `lsn` is durable. False: not connected."""
 
     def __call__(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool: ...
+
+
+class Notices(Protocol):
+    """Collects the commit indexes that followers lack; see node/commit_notices.py."""
+
+    def announce_later(self, group: int, announce: Callable[[], None]) -> None: ...
+    def cancel(self, group: int) -> None: ...
+    def tell(self, peer: int, group: int, term: int, commit_index: int) -> None: ...
 
 
 class Sleep(Protocol):
@@ -111,13 +118,14 @@ class GroupContext(Protocol):
     timing: Timing
     rng: random.Random
     committed: CommittedIndexes
-    commits: CommitNotices
     post: Post
     store: SnapshotStore
     files: RunJob
     log_limits: LogLimits
     on_leadership: Callable[[bool], None]
 
+    @property
+    def commits(self) -> Notices: ...
     def send(self, peer: int, group: int, term: int, body: MessageBody, lsn: int, bulk: bool) -> bool:
         """Queues a message that leaves once `lsn` is durable (0: immediately). False: not connected."""
         ...

@@ -21,13 +21,13 @@ import random
 from collections import deque
 from collections.abc import Callable
 
-from holdfast_raft.consensus.commit_notices import CommitNotices
 from holdfast_raft.consensus.context import GroupView, Post
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.reads.read_index import BarrierRounds
 from holdfast_raft.errors import DeadlinePassed
+from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
 from holdfast_raft.node.heartbeats import HeartbeatExchange

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_raft.consensus.commit_notices import COMMIT_DELAY, CommitNotices
+from holdfast_raft.node.commit_notices import COMMIT_DELAY, CommitNotices
 from holdfast_raft.simulation import SimClock, World
 from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.messages import Append, Commits, Heartbeats, PeerMessage, RaftMessage
