@@ -23,7 +23,7 @@ from bench.spread import shown
 ROW = "mixed-36k"
 KEYS = 100_000
 ZIPF = 0.99
-P99_MS_MAX = 8.0
+P99_MS_MAX = 5.0
 KEPT_MIN = 0.99
 DRAIN_S = 1.0
 """The last answers may arrive this long after the last request without lowering the rate."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
+from holdfast_raft.consensus import own_snapshots
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.proposals import Applied
 from holdfast_raft.snapshots.transfer import CHUNKS_IN_FLIGHT_MAX, SnapshotReceiver
@@ -237,3 +238,23 @@ def test_a_snapshot_that_waits_for_its_disk_uses_no_turns() -> None:
     cluster.world.run_for(1.0)
 
     assert 0 < turns[0] < 1000
+
+
+def test_a_long_log_is_freed_in_steps(monkeypatch) -> None:
+    """Freeing all entries in one turn stopped the node for tens of ms."""
+    monkeypatch.setattr(own_snapshots, "TRIM_ENTRIES", 10)
+    cluster = Cluster(seed=1, log_limits=ON_REQUEST)
+    group = cluster.elect().group()
+    for n in range(45):
+        assert isinstance(cluster.write(b"x%04d" % n), Applied)
+    bases = [group.journal.base_index]
+
+    def is_freed() -> bool:
+        if group.journal.base_index != bases[-1]:
+            bases.append(group.journal.base_index)
+        return bases[-1] == group.journal.last_index
+
+    group.want_snapshot()
+
+    assert cluster.world.run_until(is_freed, 1.0)
+    assert bases == [1, 11, 21, 31, 41, 47]

@@ -29,6 +29,7 @@ from holdfast_node.limits import (
     REPEAT_TABLE_BYTES_MAX,
 )
 
+_OVERWRITING = (PUT, COMPARE_AND_SET)
 _pack = HEADER.pack
 _unpack = HEADER.unpack_from
 
@@ -62,7 +63,7 @@ def overwrites(
         # One slice costs less than ten look-ups of named fields.
         sequence, kind, key, not_after, check, value, ttl_ms, if_revision, presence, return_previous = op[:10]
         if (
-            (kind == PUT or kind == COMPARE_AND_SET)  # noqa: PLR1714 - a set takes longer
+            kind in _OVERWRITING
             and not (ttl_ms or presence or return_previous or session.shared)
             and stamp_ms <= not_after <= latest
             and sequence >= mark

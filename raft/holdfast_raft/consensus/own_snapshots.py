@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.log import LogPosition
@@ -27,6 +27,8 @@ REST_FACTOR = 4
 """After each step the snapshot pauses this many times as long as the step took. Clients wait for the loop and
 no client waits for a snapshot, so it gets a fifth of the loop's time.
 """
+TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 2000, 4 << 20, 0.005
+"""One step of freeing the log, and the seconds between two. It may have 200 000 entries."""
 
 
 class OwnSnapshots:
@@ -130,11 +132,15 @@ class OwnSnapshots:
         self.position = LogPosition(taking.index, taking.term)
         self.is_unreadable = False
         lsn = group.journal.start_after(taking.index, taking.term)
-        self._trim_memory()
+        self._in_steps(self._trim_memory())
         self.remove_older(lsn)
         self._node.mark(group)
 
-    def _trim_memory(self) -> None:
+    def _in_steps(self, steps: Iterator[bool]) -> None:
+        if next(steps, False):
+            self._node.call_later(TRIM_PAUSE, lambda: self._in_steps(steps))
+
+    def _trim_memory(self) -> Iterator[bool]:
         """Frees the covered entries, except the last ones, which late followers and copies may need."""
         journal, limits = self._group.journal, self._node.log_limits
         keep, size = self.position.index, 0
@@ -143,7 +149,13 @@ class OwnSnapshots:
             if size > (limits.copied_bytes if keep > self._keep_after else limits.trailing_bytes):
                 break
             keep -= 1
-        journal.forget_below(keep)
+            if not keep % TRIM_ENTRIES:
+                yield True
+        while keep > journal.base_index:
+            count = len(journal.from_index(journal.base_index + 1, TRIM_BYTES, TRIM_ENTRIES))
+            journal.forget_below(min(keep, journal.base_index + count))
+            if keep > journal.base_index:
+                yield True
 
     # ---- when a leader's snapshot replaces the state -------------------------------------------------
 
