@@ -201,12 +201,12 @@ class Group:
             notify_followers_now: clients wait until every replica has applied the entry, so the followers
                 receive its commit index before it is applied here.
         """
+        if self.asleep is not None:  # also for a refusal, after which ticks give the machine its turns
+            self.wake()
         refusal = self._refusal(len(data))
         if refusal is not None:
             answer(done, refusal)
             return
-        if self.asleep is not None:
-            self.wake()
         index = self.engine.append(data)
         self._proposals.add(index, Proposal(self.engine.term, len(data), context, deadline, done))
         if notify_followers_now:
