@@ -136,7 +136,7 @@ RAFT_BUGS = (
             Edit(
                 "holdfast_raft.consensus.engine",
                 "        self.applied_index = self.commit_index = index\n",
-                "        self.applied_index = index\n",
+                "        self.applied_index = index  # and no more\n",
             ),
         ),
     ),

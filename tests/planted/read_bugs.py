@@ -76,7 +76,7 @@ READ_BUGS = (
             Edit(
                 "holdfast_raft.node.sleep",
                 "now - self._echoed_at + self._quorum_age(number)",
-                "self._quorum_age(number)",
+                "0.0 + self._quorum_age(number)",
             ),
         ),
     ),

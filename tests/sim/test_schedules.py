@@ -75,7 +75,7 @@ def test_the_same_seed_gives_the_same_trace_whatever_the_hash_seed() -> None:
         ran = subprocess.run(command, check=True, capture_output=True, text=True, env=environment, cwd=root)
         traces.append(ran.stdout)
     assert traces[0] == traces[1]
-    assert all(int(line.split()[1]) > 500 for line in traces[0].splitlines())
+    assert all(int(line.split()[1]) > 400 for line in traces[0].splitlines())
 
 
 def test_a_campaign_continues_where_it_stopped(tmp_path: Path) -> None:

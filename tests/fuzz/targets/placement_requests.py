@@ -18,6 +18,7 @@ from holdfast_node.node_messages import ClusterMetadata
 from holdfast_node.placement import commands
 from holdfast_node.placement.cluster import Namespace, Refusal
 from holdfast_node.placement.plan import Part
+from holdfast_node.placement.policies.reported_loads import NO_MEMORY
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.convert import refusal, take_text
@@ -67,7 +68,9 @@ _HANDLERS = PlacementAdmin(
     SimpleNamespace(addresses=SimpleNamespace(replicas_of=lambda _: ())),
     SimpleNamespace(handler=lambda _, act: act, propose=_propose),
 ).handlers()
-_CONTROLLER = SimpleNamespace(progress={}, last_reports={}, metadata=lambda: ClusterMetadata(MAP, (), ()))
+_CONTROLLER = SimpleNamespace(
+    progress={}, memory=NO_MEMORY, last_reports={}, metadata=lambda: ClusterMetadata(MAP, (), ())
+)
 
 
 @asynccontextmanager
