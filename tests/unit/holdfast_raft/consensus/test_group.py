@@ -415,11 +415,12 @@ def test_both_followers_get_the_same_append_object() -> None:
     assert first is second
 
 
-def test_a_machine_that_a_full_disk_has_refused_gets_turns_until_there_is_room() -> None:
+@pytest.mark.parametrize("is_asleep", [False, True])
+def test_a_machine_that_a_full_disk_has_refused_gets_turns_until_there_is_room(is_asleep: bool) -> None:
     """The placement replica proposes the first map in its turn, and nothing else would give it another."""
     cluster = Cluster(seed=61, nodes=1)
     node = cluster.elect()
-    cluster.world.run_for(0.3)
+    assert cluster.world.run_until(lambda: (node.group().asleep is not None) == is_asleep, 2)
     outcomes: list[object] = []
 
     def propose_first() -> None:
