@@ -62,7 +62,7 @@ class NodeStream(Link):
         self._listener = listener
         self._takes_columns = False
         self._queues: dict[str, list[Call]] = {}  # by namespace: a frame has only one
-        self._latest = Frame(0, 0.0)
+        self._latest, self._latest_namespace = Frame(0, 0.0), ""
         self._is_hurried = False  # a queued call has little time left
         self._answer_time_s: float | None = None  # moving average: from packing a frame to its last answer
         self._is_unresponsive = False
@@ -122,11 +122,13 @@ class NodeStream(Link):
             return False
         if self._in_flight == 0:
             return True
-        queued = len(next(iter(self._queues.values())))
+        namespace = next(iter(self._queues))
+        queued = len(self._queues[namespace])
         is_small = queued < FRAME_OPERATIONS_MAX
         if self._in_flight >= self._window or (is_small and self._in_flight >= SMALL_FRAMES_IN_FLIGHT):
             return False
-        shards = 1 if self._is_hurried else len(self._latest.groups) or 1
+        collects = namespace == self._latest_namespace and not self._is_hurried
+        shards = (len(self._latest.groups) or 1) if collects else 1
         if queued >= min(shards * FRAME_OPERATIONS_MAX, WIDE_FRAME_OPERATIONS_MAX):
             return True
         answer_time_s = self._answer_time_s
@@ -172,7 +174,7 @@ class NodeStream(Link):
         frame.unanswered = len(parts)
         self._frame_sent(now)
         frame.groups = {call.group for call in calls}
-        self._latest = frame
+        self._latest, self._latest_namespace = frame, namespace
         token, answered_below = self._listener.frame_header(with_token)
         timeout_ms = max(1, int(1000 * (deadline - now)))
         return wire.frame(namespace, parts, token, answered_below, timeout_ms)
@@ -224,7 +226,7 @@ class NodeStream(Link):
             self._listener.on_responsive(self)
         for answers in response.answers:
             self._settle(answers)
-        if self._latest.groups and self._queues:
+        if self._latest.unanswered and self._queues:
             self._wake_up()  # the pause may have become shorter
         self._listener.on_response_end()
 

@@ -100,15 +100,19 @@ def test_calls_wait_less_if_answers_are_fast(monkeypatch):
     frames_of(64, act)
 
 
+def pause_only_for_several_shards(monkeypatch) -> None:
+    monkeypatch.setattr(stream, "FRAME_PAUSE_S", 1e-6)
+    monkeypatch.setattr(pacing, "FURTHER_SHARD_PAUSES", 10**9)
+    monkeypatch.setattr(pacing, "PAUSE_S_MAX", 600.0)
+    monkeypatch.setattr(pacing, "HURRIED_S", 40.0)
+
+
 def frames_behind_silent_shards(monkeypatch, silent: bytes, timeout_s: float, *, leaves: bool) -> list[int]:
     """A frame has a put for each of three shards. Returns the sizes of the frames after one more call.
 
     silent: the keys that get no answer. leaves: whether that call is expected to be sent meanwhile.
     """
-    monkeypatch.setattr(stream, "FRAME_PAUSE_S", 1e-6)
-    monkeypatch.setattr(pacing, "FURTHER_SHARD_PAUSES", 10**9)
-    monkeypatch.setattr(pacing, "PAUSE_S_MAX", 600.0)
-    monkeypatch.setattr(pacing, "HURRIED_S", 40.0)
+    pause_only_for_several_shards(monkeypatch)
 
     async def run():
         cluster = ScriptedCluster(cuts=(b"b", b"c"))
@@ -143,6 +147,37 @@ def test_one_stuck_shard_does_not_lengthen_the_pause(monkeypatch):
 def test_a_hurried_call_does_not_wait_for_several_shards(monkeypatch):
     """The pause would use up its time."""
     assert frames_behind_silent_shards(monkeypatch, b"ab", 30, leaves=True) == [3, 1]
+
+
+@pytest.mark.parametrize("cause", ["each shard has answered in part", "it is for another namespace"])
+def test_a_call_that_waits_for_several_shards_leaves_when_that_saves_nothing(monkeypatch, cause):
+    """Although the last frame is still unanswered. Namespaces would otherwise wait for each other in turn."""
+    pause_only_for_several_shards(monkeypatch)
+
+    async def run():
+        cluster = ScriptedCluster(cuts=(b"b",))
+        async with cluster, holdfast.connect(cluster.endpoints, timeout_s=60) as client:
+            node, session = cluster.nodes[0], client._backend
+            line = session.streams.by_node[1]
+            line.liveness.check = lambda _: LivenessAction()  # a missing answer must not end the stream
+            node.held = asyncio.Event()
+            node.script = lambda operation: "silent" if operation.key == b"a2" else None
+            calls = [asyncio.ensure_future(client.put(key, "v")) for key in ("a", "a2", "b")]
+            await node.until(lambda: node.frames)
+            call = session.submit("default", b"k", b"k", b"\x42\x00", 1, 60.0)
+            while line._pause is None:  # noqa: ASYNC110 - the writer has no event for it
+                await asyncio.sleep(0)
+            if cause == "it is for another namespace":
+                call.namespace = "other"
+                line._queues.clear()
+                line.push(call, asyncio.get_running_loop().time())
+                node.script = lambda _: "silent"
+            node.held.set()
+            await asyncio.wait_for(node.until(lambda: len(node.frames) == 2), 30)
+            for each in (call, *calls):
+                each.cancel()
+
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize(("keys", "sizes"), [("ab", [256, 256, 88]), ("abcde", [512, 88])])
