@@ -21,7 +21,7 @@ from holdfast_node.placement.cluster import Policy, ShardRow, ids
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUNDS, Trial
-from holdfast_node.placement.policies.split_and_merge import no_room, usable_cut
+from holdfast_node.placement.policies.split_and_merge import no_room, size_limit, usable_cut
 
 SHARE_MIN = 0.25
 """Of the operations that a node leads. The split of a shard with less has no effect that can be measured."""
@@ -110,7 +110,7 @@ def _obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
 
 def _why_not_leader(cluster: ProjectedCluster, node: int) -> str:
     """Why a node cannot take half of a leader's work; '': it can. Continues `node ID`."""
-    if all(node != each.id for each in cluster.participants()):
+    if not _takes_work(cluster, node):
         return "is down, or takes no new work"
     busy = _busy(cluster, node)
     if busy >= cluster.planning.idle_percent:
@@ -124,6 +124,10 @@ def _why_not_leader(cluster: ProjectedCluster, node: int) -> str:
     if _is_in_trial(cluster, node):
         return "is on a host where another split must show its effect first"
     return ""
+
+
+def _takes_work(cluster: ProjectedCluster, node: int) -> bool:
+    return any(node == each.id for each in cluster.participants())
 
 
 def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
@@ -190,21 +194,22 @@ def follow_trials(cluster: ProjectedCluster) -> None:
 def _continues(
     cluster: ProjectedCluster, trial: Trial, left: ProjectedShard, right: ProjectedShard, age_ms: int
 ) -> bool:
-    """Takes the step of a trial that is due. False: the split has helped."""
+    """Takes the step of a trial that is due. False: the split stays."""
     halves = left.row.group, right.row.group
     both = f"shards {halves[0]} and {halves[1]}"
     rate = _rate(cluster, halves)
     if age_ms < TRIAL_MS or rate is None:
         # The leader of the source leads both halves at first.
         to = trial.new_leader
-        if right.may_be_planned and to not in (left.leader, right.leader) and cluster.is_up(to):
+        if right.may_be_planned and to not in (left.leader, right.leader) and _takes_work(cluster, to):
             cluster.transfer(_POLICY, halves[1], to, f"node {to} has CPU to spare for this half of a split")
         cluster.explain_idle(
             _POLICY, f"{both} are on trial: they are merged again if their split does not help"
         )
         return True
     busy = max(_busy(cluster, left.leader), _busy(cluster, right.leader))
-    if _has_helped(trial, rate, busy):
+    size = sum(half.load.bytes for half in (left, right) if half.load is not None)
+    if _has_helped(trial, rate, busy) or size > size_limit(cluster, left):
         return False
     why = (
         f"{UNDONE}: {trial.ops_per_s} operations/s before and {rate} after, with the busiest leader at"

@@ -23,7 +23,7 @@ def split_by_size(cluster: ProjectedCluster) -> None:
     large = [
         s
         for s in cluster.ordered()
-        if s.load is not None and s.load.bytes > _limit(cluster, s) and not s.is_taken
+        if s.load is not None and s.load.bytes > size_limit(cluster, s) and not s.is_taken
     ]
     large.sort(key=lambda s: -s.size)
     if not large:
@@ -46,11 +46,11 @@ def split_by_size(cluster: ProjectedCluster) -> None:
             continue
         if cluster.is_full(policy) or no_room(cluster, policy):
             return
-        why = f"{load.bytes} bytes, above {_limit(cluster, shard)}"
+        why = f"{load.bytes} bytes, above {size_limit(cluster, shard)}"
         cluster.split(policy, group, key, _least_leading(cluster, shard), why)
 
 
-def _limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
+def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     """The size above which a shard is split.
 
     A shard that never evicts is split before its budget is full and it refuses writes. One that evicts is

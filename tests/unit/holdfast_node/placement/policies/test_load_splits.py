@@ -188,6 +188,26 @@ def test_the_chosen_node_gets_the_right_half():
     assert world.propose().proposals == ()
 
 
+def test_a_node_that_is_cordoned_during_a_trial_gets_no_half():
+    """It is about to stop."""
+    world = busy()
+    split(world)
+    world.state.nodes[2] = world.state.nodes[2]._replace(cordoned_until_ms=2 * world.now_ms)
+
+    assert "are on trial" in refused(world)
+
+
+@pytest.mark.parametrize(("excess", "merges"), [(0, 1), (1, 0)])
+def test_a_split_stays_if_its_halves_have_outgrown_one_shard(excess, merges):
+    """As during a bulk load. The merged shard would be split again, or be full and refuse writes."""
+    world = on_trial(busy(), 6000, 90, 90)
+    world.state.planning = world.state.planning._replace(split_bytes=2000)
+    for group, size in ((3, 1000), (4, 1000 + excess)):
+        world.shards[group] = world.shards[group]._replace(bytes=size)
+
+    assert len(watch(world)[0]) == merges
+
+
 @pytest.mark.parametrize(("rate", "percents"), [(9900, (95, 95)), (9000, (80, 50)), (8200, (50, 50))])
 def test_a_split_that_helped_stays(rate, percents):
     """The rate rose, or the leaders have less to do for the same rate. A later fall changes nothing."""
