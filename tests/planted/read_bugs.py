@@ -81,6 +81,21 @@ READ_BUGS = (
         ),
     ),
     Bug(
+        "sleeping-leader-unanswered",
+        "A sleeping leader counts its heartbeats as answered when it sends them.",
+        "docs/design/replication.md#sleeping-groups",
+        "A sleeping leader is cut off, and its successor acknowledges a write.",
+        (
+            Edit(
+                "holdfast_raft.node.sleep",
+                "        self._columns = self._columns or",
+                "        for peer in self.replies.followers:\n"
+                "            self.take_reply(peer, self.groups, now, now)\n"
+                "        self._columns = self._columns or",
+            ),
+        ),
+    ),
+    Bug(
         "session-token-ignored",
         "A follower serves session reads without checking their token.",
         "docs/design/replication.md#reads",

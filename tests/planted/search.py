@@ -27,6 +27,7 @@ ROOT = Path(__file__).parents[2]
 RECORDED = Path(__file__).with_name("recorded.json")
 SEARCHED_IN = {
     "snapshot-name-unsynced": "snapshots",
+    "sleeping-leader-unanswered": "sparse",
     "sealed-for-nobody": "reshape",
     **{bug.name: "reshape" for bug in RESHAPE_BUGS},
 }

@@ -170,6 +170,13 @@ PROFILES["reshape"] = Profile(
     reshape_acts=(8, 12),
     placement_moves={"move-placement": 3, "cancel-placement": 1},
 )  # fmt: skip
+PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
+    {"isolate": 4, "stall": 4, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
+    Workload(think_seconds=0.15, levels=(1, 1, 3, 1), ttls=0.05),
+    acts=(4, 6),
+    seconds=5.0,
+    groups=(4, 6),
+)
 
 # Replicas of the schedules in a campaign that selects no number.
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)
