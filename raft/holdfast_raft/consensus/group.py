@@ -225,7 +225,6 @@ class Group:
         elif self._node.disk_is_full():
             refusal = DiskFull(self._node.disk_shortage())
             self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
-            self.wake()
         elif not self.is_leader:
             refusal = Busy("the new leader still applies earlier entries", 20)
         elif self._transfer.under_way:
