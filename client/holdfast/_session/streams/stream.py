@@ -14,6 +14,7 @@ See docs/design/client-session.md#frames.
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Any, Final
 
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
@@ -43,6 +44,7 @@ ANSWER_TIME_WEIGHT: Final = 0.1  # of the newest frame in the average answer tim
 WAIT_SHARE: Final = 0.5  # of a call's remaining time that it may wait here; the rest is for the node
 FRAME_BYTES_MAX: Final = 3_670_016  # 3.5 MiB: with the token below the node's limit of 4 MiB
 BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are sent to another node
+_GROUP: Final = attrgetter("group")
 
 
 class NodeStream(Link):
@@ -173,7 +175,7 @@ class NodeStream(Link):
         parts = self._operations(calls, frame)
         frame.unanswered = len(parts)
         self._frame_sent(now)
-        frame.groups = {call.group for call in calls}
+        frame.groups = set(map(_GROUP, calls))
         self._latest, self._latest_namespace = frame, namespace
         token, answered_below = self._listener.frame_header(with_token)
         timeout_ms = max(1, int(1000 * (deadline - now)))
@@ -294,6 +296,9 @@ class NodeStream(Link):
 def _room(queue: list[Call]) -> int:
     """The position in the queue at which the next frame must end."""
     if len(queue) > FRAME_OPERATIONS_MAX:
+        head = queue[: FRAME_OPERATIONS_MAX + 1]
+        if len(set(map(_GROUP, head))) == 1 and not any(map(Call.done, head)):  # cheaper than the loop
+            return FRAME_OPERATIONS_MAX
         counts: dict[int, int] = {}
         taken = 0
         for at, call in enumerate(queue):
