@@ -2,6 +2,7 @@
 
 Three nodes run in one event loop, with their real sockets, threads and files. Operations go straight to the
 leaders' shards, so no client and no request path is counted. The figures are sums over the three replicas.
+They include the heartbeats of that time.
 """
 
 from __future__ import annotations
