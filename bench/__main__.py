@@ -196,7 +196,7 @@ def main() -> None:
         "generators": bench.generators,
         "load_after": machine.machine(options.folder)["load_before"],
     }
-    print("\n".join(f"{result.row:<16}{result.verdict}" for result in results))
+    print("\n".join(f"{result.row:<18}{result.verdict}" for result in results))
     if options.evidence or is_complete(options, results):
         print("written: " + ", ".join(evidence.written(facts, results)))
 

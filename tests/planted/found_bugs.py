@@ -50,6 +50,12 @@ FOUND_BUGS = (
                 "        touch_at = self._touch_at if self._samples and self._touch_at > now else _NEVER\n",
                 "        touch_at = self._touch_at if self._samples else _NEVER\n",
             ),
+            # A sleeping group would spin within one turn, which the simulator cannot end.
+            Edit(
+                "holdfast_node.shard.leader_tasks",
+                "if self._steered and self._group.asleep is not None:",
+                "if self._steered and self._group.asleep is _NEVER:",
+            ),
         ),
     ),
     Bug(

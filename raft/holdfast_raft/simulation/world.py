@@ -177,11 +177,15 @@ class SimRunner:
         self._rng = world.rng_of(f"runner {node}.{world.boots(node)}")
         self._seconds = seconds if seconds is not None else usual_seconds()
         self._free_at = {"wal": 0.0, "files": 0.0}
+        self._overdue = 0  # timers in a row that were due at once
 
     def soon(self, act: Callable[[], None]) -> None:
         self._world.at(self._world.now + 0.00001, act, self._node)
 
     def later(self, delay: float, act: Callable[[], None]) -> Callable[[], None]:
+        self._overdue = 0 if delay > 0 else self._overdue + 1
+        if self._overdue > 100:  # a loop that spins on its timer must not stop the clock
+            delay = 0.00001
         return self._world.at(self._world.now + delay, act, self._node)
 
     def on_wal_thread(self, job: Job, done: Done) -> None:
