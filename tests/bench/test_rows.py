@@ -25,7 +25,7 @@ def test_a_rate_is_kept_if_all_requests_are_answered_in_time():
 
 @pytest.mark.parametrize(
     ("p99_s", "operations", "changes", "good"),
-    [(0.008, 1000, 0, True), (0.0081, 1000, 0, False), (0.005, 980, 0, False), (0.005, 1000, 1, False)],
+    [(0.005, 1000, 0, True), (0.0051, 1000, 0, False), (0.004, 980, 0, False), (0.004, 1000, 1, False)],
 )
 def test_a_rate_needs_latency_answers_and_stable_leaders(p99_s, operations, changes, good):
     """All three conditions of the target."""
