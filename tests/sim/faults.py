@@ -424,7 +424,7 @@ def _poison(schedule: Schedule, act: Act) -> Heal | None:
     if leader is None:
         return None
     garbage = (b"", b"\xff" * 9, b"\x08\x01", b"\x08\x05\x12\x01k\xa2\x06\x03abc")[act.how % 4]
-    stamp_ms = leader.shard(group).stamp_ms() or WALL_MS
+    stamp_ms = leader.shard(group).time_ms() or WALL_MS
     entry = encode_batch(stamp_ms, [Run((b"", b"p" * 16)[act.how % 2], act.how % 3, [garbage, garbage])])
     leader.group(group).propose(entry, None, leader.monotonic() + 1, lambda _: None)
     return _nothing
