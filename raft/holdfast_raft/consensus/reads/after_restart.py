@@ -59,9 +59,9 @@ class Recall:
             note.index <= journal.base_index or journal.term_at(note.index) == note.term
         ):
             known = max(known, note.index)
-            if note.complete_at_ms:
+            ago_ms = self._clock.wall_ms() - note.complete_at_ms
+            if note.complete_at_ms and ago_ms >= 0:  # else the clock was set back, and the age is not known
                 self._complete_ms = note.complete_at_ms
-                ago_ms = max(0, self._clock.wall_ms() - note.complete_at_ms)
                 self._complete_at = self._clock.monotonic() - ago_ms / 1000
             self.reads_from = known
         else:
