@@ -51,6 +51,7 @@ async def leaders(home: Path) -> AsyncIterator[list[Shard]]:
         configs = [from_mapping({**common, "node": n, "data_dir": str(home / str(n))}) for n in (1, 2, 3)]
         await asyncio.gather(*(stack.enter_async_context(one_node(config)) for config in configs))
         shards = [each for each in gc.get_objects() if isinstance(each, Shard)]
+        # Polls, because a shard has no event for its first leader.
         while len(led := [each for each in shards if each.is_leader and each.state.level]) < SHARDS:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         gc.freeze()

@@ -50,7 +50,7 @@ PAIRED = {
 }
 """Many puts come last, so that the snapshots that they cause do not disturb the other rows."""
 SHARDED = {"unary-get-shards": PAIRED["unary-get-all"], "unary-put-shards": PAIRED["unary-put-all"]}
-"""Our keys are spread evenly over SHARDS shards."""
+"""In these rows, Holdfast's keys are spread evenly over SHARDS shards."""
 SECURED = {"secured-get": PAIRED["unary-get-all"], "secured-put": PAIRED["unary-put-all"]}
 
 

@@ -49,10 +49,10 @@ class BrokenError(Exception):
 
 
 def _allow_outer_spaces(connection: ngh2.Connection) -> None:
-    """Lets a header's value start or end with a space, such as "Bearer " without a token. grpcio does.
+    """Accepts header values that start or end with a space, as grpcio does: "Bearer " without a token.
 
-    libnghttp2 has an option for it, which ngh2 does not pass on. So this sets the option's bit in the
-    session. The offsets are those of the pinned version; with any other layout, nothing is changed.
+    ngh2 does not expose libnghttp2's option for this, so the flag is set in the session's memory. The
+    offsets are valid for the pinned version. With any other layout, such values are still rejected.
     """
     if ngh2.__version__ != "0.3.0" or ctypes.sizeof(ctypes.c_void_p) != 8:
         return

@@ -915,7 +915,9 @@ class Answers(_message.Message):
     applied_index: _builtins.int
     """Index in the group's log whose state was read or written."""
     age_ms: _builtins.int
-    """The greatest possible age of the state, ms. Absent: not known (ANY without contact to a leader)."""
+    """The greatest possible age of the state, ms. Absent: not known (ANY without contact to a leader).
+    For ANY after a restart without a leader, it is an estimate by the wall clock.
+    """
     stamp_ms: _builtins.int
     """The group's clock, ms. 0: not known."""
     leader: _builtins.int

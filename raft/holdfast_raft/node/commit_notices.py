@@ -1,7 +1,7 @@
-"""Tells followers the commit indexes that no append has carried: one message to a peer for all groups.
+"""Sends new commit indexes to followers, in one message per peer for all groups.
 
-An index waits COMMIT_DELAY for the group's next append, so a steady writer causes no message. A follower
-takes an index as that of a heartbeat, but does not reply.
+Appends carry the commit index too. So a notice waits COMMIT_DELAY for the group's next append, and steady
+writes need no notices. A follower handles a notice like the commit index in a heartbeat, but does not reply.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Announce = Callable[[], None]
 
 
 class CommitNotices:
-    """Those of one node."""
+    """The pending notices of all groups that this node leads."""
 
     def __init__(self, clock: Clock, post: Callable[[int, PeerMessage, int], bool]) -> None:
         """post: takes a node, a message, and the LSN that it depends on."""
@@ -32,18 +32,18 @@ class CommitNotices:
 
     @property
     def due_at(self) -> float:
-        """When `send` has work."""
+        """The time at which the oldest notice is due."""
         for when, _ in self._waiting.values():
             return when
         return _NEVER
 
     def announce_later(self, group: int, announce: Announce) -> None:
-        """A follower lacks something. Each call starts the delay again."""
+        """Schedules a notice for the group. Each call restarts the delay."""
         self._waiting.pop(group, None)
         self._waiting[group] = self._clock.monotonic() + COMMIT_DELAY, announce
 
     def cancel(self, group: int) -> None:
-        """All followers have the group's commit index."""
+        """Drops the group's notice, because all followers have its commit index."""
         self._waiting.pop(group, None)
 
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None:
@@ -51,7 +51,7 @@ class CommitNotices:
         self._told[peer].append((group, term, commit_index))
 
     def send(self, now: float) -> None:
-        """Sends what was told. If one waiting index is due, all of them go."""
+        """Sends the indexes added by `tell`. If one scheduled notice is due, sends all of them too."""
         if self._waiting and now >= self.due_at:
             waiting, self._waiting = self._waiting, {}
             for _, announce in waiting.values():

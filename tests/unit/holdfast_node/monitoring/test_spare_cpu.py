@@ -38,8 +38,8 @@ def test_the_idle_time_of_the_allowed_cpus_is_spare(tmp_path, cpus, percent):
 
 
 @pytest.mark.parametrize(("quota", "percent"), [("max", 150), (800_000, 150), (100_000, 25), (50_000, 0)])
-def test_the_quota_of_a_group_above_limits_it(tmp_path, quota, percent):
-    """As that of a pod does for its containers."""
+def test_the_quota_of_a_parent_cgroup_limits_spare_cpu(tmp_path, quota, percent):
+    """For example, a pod's quota limits its containers."""
     pod = "sys/fs/cgroup/pod"
     first = {
         "proc/self/cgroup": "0::/pod/node", f"{pod}/node/cpu.max": "max 100000",
@@ -73,8 +73,8 @@ def test_it_is_unknown_if_a_file_is_unreadable_or_a_limit_changed(tmp_path, late
     assert spare(tmp_path, first, later) is None
 
 
-def test_this_system_tells_it():
-    """Whatever the figure is."""
+def test_spare_cpu_is_known_on_this_system():
+    """Reads the real files of Linux, so the value itself is not asserted."""
     meter = SpareCpu()
     meter.percent(1.0)
 

@@ -1,4 +1,4 @@
-"""When the work of a TLS connection is done, if many open or close together."""
+"""How TLS handshakes and closes are scheduled when many connections open or close together."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.certificates import Certificates
 
 
 def test_lost_tls_connections_are_freed_over_several_passes() -> None:
-    """Ten thousand in one pass caused elections."""
+    """Closing thousands in one pass of the loop would delay heartbeats and cause elections."""
 
     async def scenario() -> None:
         pacer, lost = Pacer(0.0001), []

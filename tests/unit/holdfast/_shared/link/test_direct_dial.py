@@ -52,7 +52,7 @@ def test_an_attempt_that_is_cancelled_at_any_moment_closes_its_socket(attempt, t
                 await asyncio.wait([task])
                 left_open += [passes for each in sockets if each.fileno() >= 0]
                 sockets.clear()
-                # The server's side of each attempt ends too, before the next one and before the loop.
+                # Waits until the server has closed its side too. Polls: the loop has no event for this.
                 while len(loop._selector.get_map()) > 2 or len(asyncio.all_tasks()) > 1:  # noqa: ASYNC110
                     await asyncio.sleep(0)
                 if not was_running:
