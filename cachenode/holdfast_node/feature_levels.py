@@ -27,6 +27,7 @@ FEATURES: Final = {
         "near caches follow watches",
         "device documents",
     ),
+    4: ("certificates can be revoked",),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -35,6 +36,7 @@ ACCESS_LEVEL: Final = 2
 COLUMNS_LEVEL: Final = 3
 DEVICES_LEVEL: Final = 3
 PROBES_LEVEL: Final = 3
+REVOCATION_LEVEL: Final = 4
 
 
 def known(level: int) -> int:
