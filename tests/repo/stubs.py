@@ -6,6 +6,7 @@ raft/holdfast_raft/v1.
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -13,6 +14,10 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 HOMES = {"holdfast": "client", "holdfast_raft": "raft", "holdfast_node": "cachenode"}
+# Generated code runs on runtimes that are no older than its generator, and for Python on later major versions
+# too (protobuf.dev/support/cross-version-runtime-guarantee). So this is the generator of the lowest grpcio and
+# protobuf in pyproject.toml. It needs protobuf 5 and has no wheels for Python 3.13, so uv runs it apart.
+GENERATOR = ("--python", "3.11", "--with", "grpcio-tools==1.64.1")
 
 
 def generate(target: Path) -> None:
@@ -20,12 +25,13 @@ def generate(target: Path) -> None:
     sources = sorted(str(p.relative_to(ROOT / "proto")) for p in (ROOT / "proto").rglob("*.proto"))
     subprocess.run(
         [
-            sys.executable, "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}",
+            sys.executable, "-m", "uv", "run", "--quiet", "--isolated", "--no-project", *GENERATOR,
+            "python", "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}",
             f"--python_out={target}", f"--grpc_python_out={target}",
             f"--mypy_out=quiet:{target}", f"--mypy_grpc_out=quiet:{target}", *sources,
         ],
         check=True,
-        env={"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin"},
+        env={**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"},  # mypy-protobuf
     )  # fmt: skip
 
 

@@ -5,8 +5,10 @@ import warnings
 
 from holdfast.v1 import access_pb2 as holdfast_dot_v1_dot_access__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.64.1'
 GRPC_VERSION = grpc.__version__
+EXPECTED_ERROR_RELEASE = '1.65.0'
+SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -16,16 +18,19 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    raise RuntimeError(
+    warnings.warn(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in holdfast/v1/access_pb2_grpc.py depends on'
+        + f' but the generated code in holdfast/v1/access_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
+        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
+        RuntimeWarning
     )
 
 
-class AccessStub:
+class AccessStub(object):
     """Any node accepts these calls. All but WhoAmI need the permission ADMIN on all namespaces. A change is answered
     when all nodes have stored it, or after a second with the nodes that have not.
     """
@@ -108,7 +113,7 @@ class AccessStub:
                 _registered_method=True)
 
 
-class AccessServicer:
+class AccessServicer(object):
     """Any node accepts these calls. All but WhoAmI need the permission ADMIN on all namespaces. A change is answered
     when all nodes have stored it, or after a second with the nodes that have not.
     """
@@ -283,7 +288,7 @@ def add_AccessServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Access:
+class Access(object):
     """Any node accepts these calls. All but WhoAmI need the permission ADMIN on all namespaces. A change is answered
     when all nodes have stored it, or after a second with the nodes that have not.
     """

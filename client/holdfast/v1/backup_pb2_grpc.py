@@ -5,8 +5,10 @@ import warnings
 
 from holdfast.v1 import backup_pb2 as holdfast_dot_v1_dot_backup__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.64.1'
 GRPC_VERSION = grpc.__version__
+EXPECTED_ERROR_RELEASE = '1.65.0'
+SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -16,16 +18,19 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    raise RuntimeError(
+    warnings.warn(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in holdfast/v1/backup_pb2_grpc.py depends on'
+        + f' but the generated code in holdfast/v1/backup_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
+        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
+        RuntimeWarning
     )
 
 
-class BackupStub:
+class BackupStub(object):
     """Reading needs the permissions READ and MONITOR on all namespaces. Restoring needs ADMIN, and feature level 2.
     """
 
@@ -67,7 +72,7 @@ class BackupStub:
                 _registered_method=True)
 
 
-class BackupServicer:
+class BackupServicer(object):
     """Reading needs the permissions READ and MONITOR on all namespaces. Restoring needs ADMIN, and feature level 2.
     """
 
@@ -154,7 +159,7 @@ def add_BackupServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Backup:
+class Backup(object):
     """Reading needs the permissions READ and MONITOR on all namespaces. Restoring needs ADMIN, and feature level 2.
     """
 

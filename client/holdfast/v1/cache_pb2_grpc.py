@@ -5,8 +5,10 @@ import warnings
 
 from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.64.1'
 GRPC_VERSION = grpc.__version__
+EXPECTED_ERROR_RELEASE = '1.65.0'
+SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -16,16 +18,19 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    raise RuntimeError(
+    warnings.warn(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in holdfast/v1/cache_pb2_grpc.py depends on'
+        + f' but the generated code in holdfast/v1/cache_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
+        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
+        RuntimeWarning
     )
 
 
-class CacheStub:
+class CacheStub(object):
     """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
     leader if necessary. An operation on a stream is answered NOT_LEADER or WRONG_SHARD,
     and the error names the right node.
@@ -99,7 +104,7 @@ class CacheStub:
                 _registered_method=True)
 
 
-class CacheServicer:
+class CacheServicer(object):
     """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
     leader if necessary. An operation on a stream is answered NOT_LEADER or WRONG_SHARD,
     and the error names the right node.
@@ -259,7 +264,7 @@ def add_CacheServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Cache:
+class Cache(object):
     """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
     leader if necessary. An operation on a stream is answered NOT_LEADER or WRONG_SHARD,
     and the error names the right node.
@@ -590,7 +595,7 @@ class Cache:
             _registered_method=True)
 
 
-class WatchStub:
+class WatchStub(object):
     """Reports changes of keys.
     """
 
@@ -612,7 +617,7 @@ class WatchStub:
                 _registered_method=True)
 
 
-class WatchServicer:
+class WatchServicer(object):
     """Reports changes of keys.
     """
 
@@ -659,7 +664,7 @@ def add_WatchServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Watch:
+class Watch(object):
     """Reports changes of keys.
     """
 

@@ -5,8 +5,10 @@ import warnings
 
 from holdfast.v1 import devices_pb2 as holdfast_dot_v1_dot_devices__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.64.1'
 GRPC_VERSION = grpc.__version__
+EXPECTED_ERROR_RELEASE = '1.65.0'
+SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -16,16 +18,19 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    raise RuntimeError(
+    warnings.warn(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in holdfast/v1/devices_pb2_grpc.py depends on'
+        + f' but the generated code in holdfast/v1/devices_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
+        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
+        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
+        RuntimeWarning
     )
 
 
-class DevicesStub:
+class DevicesStub(object):
     """A document has three sections: `desired` settings, the `reported` state, and `labels`, whose values are strings.
     Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
     object, or an empty one; an array is one field.
@@ -84,7 +89,7 @@ class DevicesStub:
                 _registered_method=True)
 
 
-class DevicesServicer:
+class DevicesServicer(object):
     """A document has three sections: `desired` settings, the `reported` state, and `labels`, whose values are strings.
     Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
     object, or an empty one; an array is one field.
@@ -198,7 +203,7 @@ def add_DevicesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Devices:
+class Devices(object):
     """A document has three sections: `desired` settings, the `reported` state, and `labels`, whose values are strings.
     Each is a JSON object of at most 64 KiB, 1000 fields and 32 levels, sent as text. A field is a value that is no
     object, or an empty one; an array is one field.
