@@ -15,8 +15,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 HOMES = {"holdfast": "client", "holdfast_raft": "raft", "holdfast_node": "cachenode"}
 # Generated code runs on runtimes that are no older than its generator, and for Python on later major versions
-# too (protobuf.dev/support/cross-version-runtime-guarantee). So this is the generator of the lowest grpcio and
-# protobuf in pyproject.toml. It needs protobuf 5 and has no wheels for Python 3.13, so uv runs it apart.
+# too (protobuf.dev/support/cross-version-runtime-guarantee). So this is the generator of the lowest grpcio
+# and protobuf in pyproject.toml. It needs protobuf 5 and has no wheels for Python 3.13, so uv runs it apart.
 GENERATOR = ("--python", "3.11", "--with", "grpcio-tools==1.64.1")
 
 
