@@ -1,0 +1,70 @@
+"""Removes secrets from text. People type them in wrong places, so they are recognised by their form.
+
+It is applied where text leaves a process: errors, logs, the audit log, standard error of the command line and
+its history. Code that builds a message need not think of it. Keys and values on standard output are data, and
+stay as they are.
+
+Every repetition that can fail is bounded, so the time is linear: strangers choose some of the text.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+HIDDEN: Final = "***"
+
+_NAME: Final = (
+    r"(?:pass(?:word|wd|phrase)|secret|token|signature|credentials?"
+    r"|(?:secret|access|account|api|private)[_-]?key)"
+)
+_VALUE: Final = r"""(?:"[^"\n]{1,4096}"|'[^'\n]{1,4096}'|(?!\*\*\*)[^\s&'"]+)"""
+_PORT: Final = r"(?:\d{1,5}|PORT)(?![^\s/,;:'\"`).])"
+# Each form keeps its first group and loses the rest. A message may have cut a secret short.
+_FORMS: Final = (
+    r"(-----BEGIN[ A-Z']{0,20} '?PRIVATE[ ']{1,3}KEY-----)(?s:.+?)(?=-----END|\Z)",
+    r"(?i)(holdfast_[0-9a-f]{16}_)[0-9a-f]+",  # an API token; its id is no secret
+    r"(?i)([0-9a-f]{16}_|holdfast_)[0-9a-f]{48,}",
+    r"(AGE-SECRET-KEY-)\w+",
+    r"()\beyJ[\w-]{8,512}\.[\w.-]{16,}",  # a JSON Web Token
+    r"(?i)(\bBearer |\bauthorization\W{1,4}Basic )[\w.~+/=-]{12,}",
+    # The password of a URL, which may contain anything if nobody has escaped it.
+    rf"(:/{{1,2}}[^\s/:\[]{{0,128}}:)(?:(?! |{_PORT})[^\n'\"]{{1,128}}(?=@[\w.-]+[:/]))?\S{{0,512}}(?=@)",
+    rf"(://[^\s/:\[]{{0,128}}:)(?!{_PORT}|\*\*\*@)[^\s'\"]{{6,}}",
+    r"(\w:)(?!/)[^\s:]{1,128}(?=@[\w.-]{1,253}:\d|@tcp\()",  # the same without a scheme
+    rf"(?i)((?:{_NAME}|\bpwd|[?&]sig|[?&]key)(?: ?= ?|[\"']: ?)){_VALUE}",
+    rf"(--(?:[a-z]{{1,20}}-){{0,3}}{_NAME} (?!-)){_VALUE}",
+)
+# Every form has one of these. Most errors have none, and a node makes them by the thousand.
+_SIGN: Final = re.compile(r"""[=@]|:/|--|["']:|\S{12}""")
+# What is random like a cloud key, a line of a private key or the second half of an API token.
+_RANDOM_CHARS: Final = 40
+_RANDOM: Final = re.compile(r"(?<![A-Za-z0-9+/])(?<!base64:)(?<!sha256:)[A-Za-z0-9+/]{40,}={0,2}")
+_HALF_A_TOKEN: Final = re.compile(r"\b[0-9a-f]{48}\b")
+
+
+def redact(text: str, *, guess: bool = True) -> str:
+    """The text with *** in place of each secret.
+
+    guess: also hide long random words. Turn it off where such a word is more likely a key or a name.
+    """
+    if not _SIGN.search(text):
+        return text
+    for form in _FORMS:  # compiled at their first use: most commands need none
+        text = re.sub(form, rf"\1{HIDDEN}", text)
+    if guess:
+        text = _HALF_A_TOKEN.sub(HIDDEN, _RANDOM.sub(_unless_a_path, text))
+    return text
+
+
+def has_secret(text: str) -> bool:
+    """Whether the text certainly contains a secret, and so must not be stored or sent as a name."""
+    return redact(text, guess=False) != text
+
+
+def _unless_a_path(found: re.Match[str]) -> str:
+    """Looks at the end of the word: a secret that was taken for a file has a folder before it."""
+    end = found[0][-_RANDOM_CHARS:]
+    upper, lower = sum(map(str.isupper, end)), sum(map(str.islower, end))
+    is_random = min(upper, lower) >= _RANDOM_CHARS // 6 and upper + lower + end.count("/") < _RANDOM_CHARS
+    return HIDDEN if is_random else found[0]
