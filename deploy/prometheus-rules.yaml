@@ -53,6 +53,13 @@ groups:
         annotations:
           summary: "Two nodes say they lead shard {{ $labels.shard }} of cluster {{ $labels.cluster }} for longer than an election takes"
           action: "holdfast shard show {{ $labels.shard }}; a clean cluster never does this: report it."
+      - alert: HoldfastTwoClusters
+        expr: holdfast_other_cluster_nodes > 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} meets a second cluster with the name of {{ $labels.cluster }}: clients may use either"
+          action: "holdfast cluster health names its addresses. Stop the nodes of the cluster that you do not want."
       - alert: HoldfastLeaderChurn
         expr: max by (cluster, shard) (increase(holdfast_shard_leader_changes_total[10m])) > 5
         labels: {severity: warning}

@@ -27,6 +27,7 @@ import fcntl
 import json
 import logging
 import os
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
@@ -84,6 +85,22 @@ class OutdatedError(DirectoryRefusedError):
         )
 
 
+class ClusterExistsError(DirectoryRefusedError):
+    """This node was to found a cluster, but one of that name has had a node with its id."""
+
+    def __init__(self, address: str, directory: DataDirectory) -> None:
+        """address: of the node that proves it."""
+        name, node, _ = directory.identity
+        reset = "" if directory.is_new else f"run `holdfast node reset --data {directory.path}` and "
+        super().__init__(
+            f"cluster {name!r} exists already: its node at {address} knows node {node} with another data"
+            " directory. This empty node stops, because it could found a second cluster of that name. If the"
+            " cluster has lost its majority for good, run `holdfast recover plan` on a surviving node. Then"
+            f" {reset}add this node with `holdfast serve --join`. To replace the cluster instead, stop all"
+            " its nodes first"
+        )
+
+
 class Identity(NamedTuple):
     """The node that a data directory belongs to."""
 
@@ -102,6 +119,24 @@ class DataDirectory:
         self._lock = lock
         self._members = members
         self._unwritten: set[int] = set()  # peers whose incarnation could not be written
+        self.is_new = False
+        """Whether this process has created the node."""
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it is one of several first nodes and has met none of the others. Then it has no data."""
+        has_peers = any(len(nodes) > 1 for *_, nodes in self._document["shape"])
+        return has_peers and not self._members and self.saved_metadata() is None
+
+    def undo_creation(self) -> None:
+        """Removes a blank node that this process has created, so that it does not start without `init`."""
+        if not (self.is_new and self.is_blank):
+            return
+        for entry in sorted(_own_entries(self.path), key=lambda entry: entry.name == NODE):
+            if entry.is_dir():
+                shutil.rmtree(entry)
+            else:
+                entry.unlink()
 
     @property
     def has_replicas(self) -> bool:
@@ -247,14 +282,17 @@ class DataDirectory:
                 f"data directory {path} cannot be used: {problem.strerror or problem}{_remedy(path, problem)}"
             ) from None
         try:
-            document = _read(path / NODE) or _make(path, cluster_id, node, shape, init, incarnation, level)
+            found = _read(path / NODE)
+            document = found or _make(path, cluster_id, node, shape, init, incarnation, level)
             _check_identity(path, document, cluster_id, node, shape)
             _keep_private(path)
             members = _read_members(path)
         except BaseException:
             os.close(lock)
             raise
-        return cls(path, lock, document, members)
+        directory = cls(path, lock, document, members)
+        directory.is_new = found is None
+        return directory
 
     def admit(self, node: int, incarnation: int) -> bool:
         """Whether the peer is the one first met under that id. Stores a new peer durably first."""
@@ -384,10 +422,15 @@ def _check_identity(
         )
 
 
+def _own_entries(path: Path) -> list[Path]:
+    """What a node has put into its directory. The host's other `processes` have their folders there too."""
+    entries = {*path.iterdir()} - {*path.glob("process-[0-9]*")} if path.exists() else ()
+    return sorted(entry for entry in entries if entry.name not in _HARMLESS)
+
+
 def refuse_strangers(path: Path) -> None:
     """Raises DirectoryRefusedError if a directory without a node contains files that no first start left."""
-    entries = {*path.iterdir()} - {*path.glob("process-[0-9]*")} if path.exists() else ()  # see `processes`
-    strangers = sorted({entry.name for entry in entries} - _HARMLESS)
+    strangers = [entry.name for entry in _own_entries(path)]
     if strangers:
         raise DirectoryRefusedError(
             f"data directory {path} is not empty and belongs to no node: it contains {strangers[0]!r}"

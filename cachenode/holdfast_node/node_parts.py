@@ -30,6 +30,7 @@ from holdfast_node.access.gate import Gate
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.data_directory import (
+    ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
     OutdatedError,
@@ -270,6 +271,14 @@ class NodeParts:
         """Ends this process if the cluster has given ids that it does not know: its data is outdated."""
         outdated_copy.check(self._core.placement, node, lambda: self._end_outdated(node, address))
 
+    def met_other_cluster(self, address: str, boot: int) -> None:
+        """Ends this process if it could only found a second cluster. A node that may have data reports it."""
+        if self._directory.is_blank:
+            self.displaced = self.displaced or ClusterExistsError(address, self._directory)
+            self._stopping.set()
+        else:
+            self._node.other_cluster.met(address, boot)
+
     def _end_outdated(self, node: int, address: str) -> None:
         self.displaced = self.displaced or OutdatedError(node, address, self.config.data_dir)
         self._stopping.set()
@@ -333,7 +342,9 @@ class NodeParts:
 
     async def meet_peers(self) -> None:
         """Connects to the other nodes. Raises SecondProcessError if another process has this identity."""
-        holder = await self._transport.find_other_process()
+        holder = await self._transport.find_other_process(waits_for_all=self._directory.is_blank)
+        if self.displaced is not None:
+            raise self.displaced
         if holder:
             raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
         await self._open_peer_port()

@@ -25,6 +25,7 @@ from holdfast_node.access.gate import Gate
 from holdfast_node.config import Config
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
+from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
@@ -65,6 +66,7 @@ class NodeStats:
         self._peers = peers
         self._core = core
         self._replica_facts = NapCache(self._facts_of)
+        self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
         self.closing = False
 
     # ---- placement_service.Cluster ------------------------------------------------------
@@ -75,6 +77,9 @@ class NodeStats:
             self._own(entry, offsets) if entry.id == self._config.node else self._other(entry, offsets)
             for entry in self._core.addresses.nodes()
         ]
+
+    def problems(self) -> Sequence[str]:
+        return self.other_cluster.problems()
 
     def _own(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
         config = self._config
@@ -154,6 +159,7 @@ class NodeStats:
                 *([INSECURE] if self._is_insecure else ()),
                 *(self._tls.warnings() if self._tls else ()),
                 *self._gate.warnings(),
+                *self.other_cluster.problems(),
             ),
         )
 
@@ -202,6 +208,7 @@ class NodeStats:
             "wal_disk_full": float(self._driver.disk_is_full()),
             "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
             "feature_level": self._core.level,
+            "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
             "auth_enabled": float(self._gate.enabled),
             "auth_stale": float(self._gate.is_stale),

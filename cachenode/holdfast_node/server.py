@@ -34,6 +34,7 @@ from holdfast_raft.wal.wal import Wal, WalOptions
 from holdfast_node import node_messages
 from holdfast_node.config import Config, ConfigError, first_map, split_address
 from holdfast_node.data_directory import (
+    ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
     shape_of,
@@ -104,7 +105,7 @@ async def run(
                 ready()
         await stopping.wait()
         if server.displaced is not None:  # say nothing more: peers would take it for the other process
-            raise StartRefusedError(str(server.displaced))
+            raise StartRefusedError(str(server.displaced)) from server.displaced
         log.info("node.closing node=%d", config.node)
         await server.retire()
     log.info("node.closed node=%d", config.node)
@@ -145,6 +146,13 @@ async def _started(
             level=joined.news.level if joined is not None else config.initial_level,
         )
     )
+
+    @stack.push
+    def undo_refused_start(_kind: object, problem: BaseException | None, _trace: object) -> None:
+        if problem is not None and isinstance(problem.__cause__, ClusterExistsError):
+            with _refusing(config):
+                directory.undo_creation()
+
     if joined is not None:
         directory.save_metadata(node_messages.encode(joined.news))
     tls = NodeCertificates(config) if config.tls is not None else None

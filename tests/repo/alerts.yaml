@@ -128,6 +128,17 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastClockOff", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastLoopStalls", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
 
+  - name: a second cluster of the same name
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_other_cluster_nodes{cluster="blue", instance="n1"}', values: "2x8"}
+      - {series: 'holdfast_other_cluster_nodes{cluster="green", instance="n4"}', values: "0x8"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 1m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastTwoClusters", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
+
   - name: certificates with 13 days, one day and no time left, unusable files, and plaintext
     interval: 15s
     input_series:

@@ -132,6 +132,12 @@ METRICS: tuple[Described, ...] = (
     ),
     Described("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
     Described("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),
+    Described(
+        "holdfast_other_cluster_nodes",
+        "gauge",
+        (),
+        "Nodes of another cluster with the same name that this node has met in the last 10 s.",
+    ),
     Described("holdfast_peer_connected", "gauge", ("node",), "1 while the other node is connected."),
     Described(
         "holdfast_clock_offset_seconds",

@@ -49,10 +49,11 @@ def group_name(shard: Shard) -> str:
 
 
 def node_problems(overview: Overview) -> Iterable[str]:
-    """Nodes that are down or do not answer, and clocks that are off.
+    """Nodes that are down or do not answer, clocks that are off, and what nodes report themselves.
 
     An expected node has not joined yet, so it is not down.
     """
+    yield from overview.reported
     for node in overview.nodes:
         name, why = f"node {node.id} ({node.address})", overview.unanswered.get(node.id)
         if node_state(node) != "up" and not node.expected:

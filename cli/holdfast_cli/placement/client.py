@@ -47,6 +47,8 @@ class PlacementClient(PlacementConnection):
     insecure_nodes: tuple[int, ...] = ()
     warnings: tuple[str, ...] = ()
     """Both by the latest answer of `nodes`."""
+    problems: tuple[str, ...] = ()
+    """What the nodes have reported in their latest answers to `replicas`."""
 
     async def ask(self, method: str, **fields: Any) -> Any:
         """Calls a method with the fields of its request. A field that is None is left out."""
@@ -79,6 +81,7 @@ class PlacementClient(PlacementConnection):
         request = placement_pb2.ListReplicasRequest(digests=_LIST.DIGESTS_OMITTED, groups=groups)
         found: list[NodeReplica] = []
         unanswered: dict[int, str] = {}
+        problems: list[str] = []
 
         async def ask(node: placement_pb2.Node) -> None:
             if not node.address:
@@ -90,8 +93,10 @@ class PlacementClient(PlacementConnection):
                 unanswered[node.id] = await self.why_unanswered(node.address, failure)
             else:
                 found.extend(_replicas_in(answer, node.id))
+                problems.extend(f"node {node.id} ({node.address}) reports: {p}" for p in answer.problems)
 
         await asyncio.gather(*map(ask, nodes))
+        self.problems = tuple(sorted(problems))
         return sorted(found, key=lambda replica: replica.node), dict(sorted(unanswered.items()))
 
     async def hot_keys(self, node: placement_pb2.Node) -> list[placement_pb2.HotKey] | None:

@@ -38,6 +38,7 @@ class Overview(NamedTuple):
             moves, its old replicas are among them, under their old group id.
         placement: the placement group in the form of a shard. None: the server is too old to report it.
         unanswered: the nodes that did not answer, and why: the end of a sentence about the node.
+        reported: the problems that nodes have found themselves.
     """
 
     cluster_id: str
@@ -47,6 +48,7 @@ class Overview(NamedTuple):
     replicas: list[NodeReplica]
     placement: Shard | None
     unanswered: dict[int, str]
+    reported: tuple[str, ...] = ()
 
     @property
     def groups(self) -> list[Shard]:
@@ -82,7 +84,16 @@ async def fetch_overview(placement: PlacementClient) -> Overview:
     for _ in range(MAP_READS_MAX):
         (cluster_id, shards, group), nodes = await asyncio.gather(placement.map(), placement.nodes())
         replicas, unanswered = await placement.replicas(node for node in nodes if not node.expected)
-        overview = Overview(cluster_id, shards.epoch, list(shards.shards), nodes, replicas, group, unanswered)
+        overview = Overview(
+            cluster_id,
+            shards.epoch,
+            list(shards.shards),
+            nodes,
+            replicas,
+            group,
+            unanswered,
+            placement.problems,
+        )
         if not overview.lacks_replicas():
             break
     return overview

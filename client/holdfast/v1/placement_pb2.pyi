@@ -344,6 +344,7 @@ class ListReplicasResponse(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     PLACEMENT_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
     node: _builtins.int
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaStatus]:
@@ -353,16 +354,21 @@ class ListReplicasResponse(_message.Message):
     def placement(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaStatus]:
         """Replicas of the placement group: none or one; two while it moves. They have no keys, bytes and revision."""
 
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What this node has found wrong with the cluster, for people: replicas that differ, another cluster of its name."""
+
     def __init__(
         self,
         *,
         node: _builtins.int = ...,
         replicas: _abc.Iterable[Global___ReplicaStatus] | None = ...,
         placement: _abc.Iterable[Global___ReplicaStatus] | None = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "placement", b"placement", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "placement", b"placement", "problems", b"problems", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

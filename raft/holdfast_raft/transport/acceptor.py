@@ -165,6 +165,7 @@ class Acceptor:
     def _check(self, stream: PeerStream, hello: Hello) -> None:
         """Raises _RefusedError if this node does not accept links from the sender."""
         objection = self._rules.certificate_objection(stream.certificate, hello)
+        is_foreign = not objection and self._rules.proof_of_other_cluster(hello)
         if not objection and self._rules.is_unknown_acquaintance(hello):
             self._owner.met_unknown_node(hello)
         objection = objection or self._rules.objection(hello)
@@ -175,7 +176,8 @@ class Acceptor:
             objection = f"epoch {hello.epoch} is out of range"
         if objection:
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", objection)
-            raise _RefusedError(Goodbye(objection, lasting=True))
+            address = self._rules.hello.address if is_foreign else ""
+            raise _RefusedError(Goodbye(objection, lasting=True, other_cluster=address))
 
     async def _check_identity(self, stream: PeerStream, hello: Hello) -> None:
         """Raises _RefusedError if this node is connected to another live process with the same identity."""
@@ -210,7 +212,7 @@ class Acceptor:
             # If this process was paused, dozens of attempts wait here that the peers have given up.
             incoming.end(Goodbye("the peer closed the connection during the handshake"))
             return
-        answer = encode_hello(self._rules.hello._replace(epoch=incoming.hello.epoch))
+        answer = encode_hello(self._rules.greeting(incoming.hello.epoch))
         # Before the first message, which the receiver may send as soon as the link is open.
         control.write(answer)
         bulk.write(answer)

@@ -98,7 +98,7 @@ class Dialer:
 
     async def _shake_hands(self, streams: list[PeerStream]) -> Link:
         """Exchanges hellos on both lanes and opens the link. Adds each open stream to `streams`."""
-        hello = encode_hello(self._rules.hello._replace(epoch=self._epoch))
+        hello = encode_hello(self._rules.greeting(self._epoch, self._peer))
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             for lane in ("control", "bulk"):
                 streams.append(await dial(self._addresses[self._peer], lane, self._rules.tls))
@@ -126,5 +126,6 @@ class Dialer:
         if answer.holder:
             self._owner.identity_taken(answer)
         if answer.lasting:
+            self._rules.take_refusal(answer, expected.address)
             raise RefusedError(f"the peer refuses this node: {answer.why}")
         raise ConnectionError(answer.why)

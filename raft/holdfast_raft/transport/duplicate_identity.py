@@ -72,16 +72,16 @@ async def _is_alive(link: Link) -> bool:
     return link.is_open and link.has_input
 
 
-async def ask_peer(rules: HandshakeRules, address: str, met: int = 0) -> Goodbye | None:
+async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodbye | None:
     """Asks the peer at `address` for another process with this node's identity, and reports our addresses.
 
-    met: the peer's incarnation, if known. Returns None if the peer does not answer.
+    peer: its id. Returns None if the peer does not answer.
     """
     stream: PeerStream | None = None
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
             stream = await dial(address, "control", rules.tls)
-        stream.write(encode_hello(rules.hello._replace(epoch=QUERY_EPOCH, met=met)))
+        stream.write(encode_hello(rules.greeting(QUERY_EPOCH, peer)))
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             answer = decode_greeting(await stream.first_envelope())
     except (OSError, WireError):  # includes TimeoutError
@@ -92,10 +92,15 @@ async def ask_peer(rules: HandshakeRules, address: str, met: int = 0) -> Goodbye
     is_node = not rules.certificate_objection(
         stream.certificate, rules.hello._replace(node=0, address=address)
     )
-    return answer if is_node and isinstance(answer, Goodbye) else None
+    if not is_node or not isinstance(answer, Goodbye):
+        return None
+    rules.take_refusal(answer, address)
+    return answer
 
 
-async def ask_peers(rules: HandshakeRules, addresses: Iterable[str]) -> Goodbye | None:
+async def ask_peers(
+    rules: HandshakeRules, addresses: Iterable[str], *, waits_for_all: bool
+) -> Goodbye | None:
     """The first answer that names another process with this node's identity. None: no peer knows one."""
     loop = asyncio.get_running_loop()
     tasks = {loop.create_task(ask_peer(rules, address)) for address in addresses}
@@ -110,7 +115,7 @@ async def ask_peers(rules: HandshakeRules, addresses: Iterable[str]) -> Goodbye 
             holder = next((answer for answer in answers if answer.holder), None)
             if holder is not None:
                 return holder
-            if answers and until is None:
+            if answers and until is None and not waits_for_all:
                 until = loop.time() + OTHER_ANSWERS_SECONDS
     finally:
         for task in tasks:

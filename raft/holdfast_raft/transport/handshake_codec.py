@@ -31,6 +31,8 @@ class Hello(NamedTuple):
         address: the address for clients.
         peer_address: the address for other nodes.
         met: the incarnation of the receiver, if the sender has met it. Otherwise 0.
+        met_node: the id of that receiver. Another node may answer at its address.
+        cluster_incarnation: 0: not known.
         program_level: the highest feature level that the sender's program knows.
         tls, insecure: the sender's TLS mode, and whether it takes plaintext from other machines; for people.
     """
@@ -51,6 +53,8 @@ class Hello(NamedTuple):
     tls: str = ""
     insecure: bool = False
     call_proof: bytes = b""
+    met_node: int = 0
+    cluster_incarnation: int = 0
 
 
 class Goodbye(NamedTuple):
@@ -65,6 +69,7 @@ class Goodbye(NamedTuple):
         holder: address of another process that uses the receiver's identity and is connected to the sender.
             Empty: there is none.
         holder_boot: `Hello.boot` of that process.
+        other_cluster: the sender's address, if the receiver belongs to another cluster of the same name.
     """
 
     why: str
@@ -73,6 +78,7 @@ class Goodbye(NamedTuple):
     newest_epoch: int = 0
     holder: str = ""
     holder_boot: int = 0
+    other_cluster: str = ""
 
 
 def encode_hello(hello: Hello) -> bytes:

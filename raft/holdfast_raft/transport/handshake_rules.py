@@ -4,16 +4,20 @@ The node with the lower id dials. It opens both lanes and sends the same epoch o
 when it has both, and the link is open. It remembers the newest epoch of each peer. A newer epoch ends the
 open link; an older one is refused, and the refusal contains the newest epoch. So a node whose wall clock was
 set back can still connect after a restart.
+
+Two nodes with one cluster name belong to different clusters if one has met another data directory under the
+id of the other, or if they have never met and their clusters have different incarnations. Nodes that have met
+stay in one cluster, whatever becomes of its incarnation.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from holdfast_raft.platform.clock import Clock
-from holdfast_raft.transport.handshake_codec import Hello
+from holdfast_raft.transport.handshake_codec import Goodbye, Hello
 from holdfast_raft.transport.tls import Certificate, PeerTls
 
 log = logging.getLogger(__name__)
@@ -53,6 +57,11 @@ class KnownNodes(Protocol):
         """The feature level that the program of every node must know."""
         ...
 
+    @property
+    def cluster_incarnation(self) -> int:
+        """0: not known yet. Says nothing at feature level 0."""
+        ...
+
     def admit(self, node: int, incarnation: int) -> bool:
         """Whether a node with this incarnation belongs to the cluster."""
         ...
@@ -72,14 +81,31 @@ class HandshakeRules:
         known: KnownNodes,
         clock: Clock,
         tls: PeerTls | None = None,
+        met_other_cluster: Callable[[str, int], None] = lambda *_: None,
     ) -> None:
-        """hello: of this node. peers: addresses by node id; may change later."""
+        """hello: of this node. peers: addresses by node id; may change later.
+
+        met_other_cluster: see tcp.PeerListener.
+        """
+        self._met_other_cluster = met_other_cluster
         self.hello = hello
         self.tls = tls
         self._peers = peers
         self._known = known
         self._clock = clock
         self._refusals: dict[str, str] = {}
+
+    def greeting(self, epoch: int, peer: int = 0) -> Hello:
+        """The hello to send now. peer: the node that it is meant for."""
+        return self.hello._replace(
+            epoch=epoch,
+            met=self._known.incarnation_of(peer),
+            met_node=peer,
+            cluster_incarnation=self._cluster_incarnation(),
+        )
+
+    def _cluster_incarnation(self) -> int:
+        return self._known.cluster_incarnation if self._known.active_level else 0
 
     def certificate_objection(self, certificate: Certificate | None, hello: Hello) -> str:
         """Why the certificate does not prove the hello. Ask this first: `objection` stores what it reads.
@@ -95,6 +121,9 @@ class HandshakeRules:
                 f"node {hello.node} is of cluster {hello.cluster_id!r}, not of {self.hello.cluster_id!r}: "
                 + _OTHER_CLUSTER
             )
+        if proof := self.proof_of_other_cluster(hello):
+            self._met_other_cluster(hello.address or hello.http, hello.boot)
+            return proof
         if hello.node not in self._peers:
             return f"node {hello.node} is not a peer of node {self.hello.node}: {_NO_PEER}"
         if hello.program_level < self._known.active_level:
@@ -105,8 +134,27 @@ class HandshakeRules:
                 f" initial_level = {hello.program_level}"
             )
         if not self._known.admit(hello.node, hello.incarnation):
-            return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted: {_OTHER_DISK}"
+            return f"node {self.hello.node} cannot store the identity of node {hello.node}: see its log"
         return ""
+
+    def proof_of_other_cluster(self, hello: Hello) -> str:
+        """What shows that the sender belongs to another cluster of this name. Empty: nothing."""
+        own, met = self.hello, self._known.incarnation_of(hello.node)
+        if hello.cluster_id != own.cluster_id:
+            return ""
+        if met not in (0, hello.incarnation):
+            return f"{_not_admitted(hello)}: {_OTHER_DISK}"
+        if hello.met_node == own.node and hello.met not in (0, own.incarnation):
+            return f"node {hello.node} has met another data directory as node {own.node}"
+        ours, theirs = self._cluster_incarnation(), hello.cluster_incarnation
+        if not met and ours and theirs not in (0, ours):
+            return f"node {hello.node} is of cluster incarnation {theirs}, node {own.node} of {ours}"
+        return ""
+
+    def take_refusal(self, goodbye: Goodbye, address: str) -> None:
+        """Reports a refusal by the node at `address` that proves another cluster of this name."""
+        if goodbye.other_cluster or goodbye.why.startswith(_not_admitted(self.hello)):
+            self._met_other_cluster(goodbye.other_cluster or address, 0)
 
     def is_unknown_acquaintance(self, hello: Hello) -> bool:
         """Whether the sender is not a peer, although it has met this very data directory."""
@@ -129,6 +177,11 @@ class HandshakeRules:
     def next_epoch(self, last: int) -> int:
         """An epoch above `last`, and above those of earlier starts of this node."""
         return max(last + 1, self._clock.wall_ms() << 20)
+
+
+def _not_admitted(hello: Hello) -> str:
+    """Keep these words: older versions send them without `Goodbye.other_cluster`."""
+    return f"incarnation {hello.incarnation:016x} of node {hello.node} is not admitted"
 
 
 class Backoff:

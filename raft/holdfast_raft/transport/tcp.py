@@ -60,6 +60,13 @@ class PeerListener(Protocol):
         """A node that is not a peer has met this very data directory."""
         ...
 
+    def met_other_cluster(self, address: str, boot: int) -> None:
+        """A node of another cluster of this name was refused, or has refused this one.
+
+        It recurs about every second. boot: `Hello.boot` of that node; 0: not known.
+        """
+        ...
+
 
 class TcpTransport:
     """Implements `base.Transport` for the driver, and `link.LinkOwner` for the dialers and the acceptor."""
@@ -89,12 +96,11 @@ class TcpTransport:
             bulk_bytes_max: limit for the queue of a bulk lane.
         """
         self._hello = hello
-        self._known_nodes = known_nodes
         self._listener = listener
         self._loop = loop
         self._limits = (control_bytes_max, bulk_bytes_max)
         self._peers: dict[int, str] = {}  # addresses by node id
-        self._rules = HandshakeRules(hello, self._peers, known_nodes, clock, tls)
+        self._rules = HandshakeRules(hello, self._peers, known_nodes, clock, tls, listener.met_other_cluster)
         self._acceptor = Acceptor(self._rules, self)
         self._receiver: Receiver = _NoReceiver()
         self._links: dict[int, Link] = {}
@@ -169,12 +175,15 @@ class TcpTransport:
         self._next_check = self._loop.call_later(CHECK_SECONDS, self._check_links)
         self._asking = self._loop.create_task(self._ask_missing_peers(), name="ask missing peers")
 
-    async def find_other_process(self) -> str:
+    async def find_other_process(self, *, waits_for_all: bool = False) -> str:
         """Asks all peers for another process with this node's identity. Returns a description, or ''.
 
-        Call it before `listen`, so that a second process sends no messages.
+        Call it before `listen`, so that a second process sends no messages. waits_for_all: also for slow
+        peers, because any one may know that this node's id is taken (`PeerListener.met_other_cluster`).
         """
-        holder = await duplicate_identity.ask_peers(self._rules, self._peers.values())
+        holder = await duplicate_identity.ask_peers(
+            self._rules, self._peers.values(), waits_for_all=waits_for_all
+        )
         return holder.why if holder is not None else ""
 
     def set_peers(self, peers: Mapping[int, str]) -> None:
@@ -274,11 +283,11 @@ class TcpTransport:
         while True:
             await asyncio.sleep(ASK_SECONDS)
             missing = [
-                (address, self._known_nodes.incarnation_of(peer))
+                (address, peer)
                 for peer, address in self._peers.items()
                 if peer < self._hello.node and not self.is_connected(peer)
             ]
-            asking = (duplicate_identity.ask_peer(self._rules, address, met) for address, met in missing)
+            asking = (duplicate_identity.ask_peer(self._rules, address, peer) for address, peer in missing)
             for (address, _), answer in zip(missing, await asyncio.gather(*asking), strict=True):
                 if answer is not None and answer.holder:
                     self.identity_taken(answer)

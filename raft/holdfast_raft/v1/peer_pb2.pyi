@@ -86,6 +86,8 @@ class Hello(_message.Message):
     TLS_FIELD_NUMBER: _builtins.int
     INSECURE_FIELD_NUMBER: _builtins.int
     CALL_PROOF_FIELD_NUMBER: _builtins.int
+    MET_NODE_FIELD_NUMBER: _builtins.int
+    CLUSTER_INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node: _builtins.int
     incarnation: _builtins.int
@@ -115,6 +117,10 @@ class Hello(_message.Message):
     insecure: _builtins.bool
     call_proof: _builtins.bytes
     """SHA-256 of the secret that the sender's process adds to its gRPC calls, which proves that they are a node's."""
+    met_node: _builtins.int
+    """The node that `met` is about: another one may answer at its address. 0: none, or an older version."""
+    cluster_incarnation: _builtins.int
+    """Of the sender's cluster. 0: not known yet, feature level 0, or an older version."""
     def __init__(
         self,
         *,
@@ -134,10 +140,12 @@ class Hello(_message.Message):
         tls: _builtins.str = ...,
         insecure: _builtins.bool = ...,
         call_proof: _builtins.bytes = ...,
+        met_node: _builtins.int = ...,
+        cluster_incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "call_proof", b"call_proof", "cluster_id", b"cluster_id", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "call_proof", b"call_proof", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "met_node", b"met_node", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -155,6 +163,7 @@ class Goodbye(_message.Message):
     NEWEST_EPOCH_FIELD_NUMBER: _builtins.int
     HOLDER_FIELD_NUMBER: _builtins.int
     HOLDER_BOOT_FIELD_NUMBER: _builtins.int
+    OTHER_CLUSTER_FIELD_NUMBER: _builtins.int
     why: _builtins.str
     closing: _builtins.bool
     """The sender's process is ending."""
@@ -168,6 +177,8 @@ class Goodbye(_message.Message):
     """
     holder_boot: _builtins.int
     """`boot` of that process."""
+    other_cluster: _builtins.str
+    """The sender's address for clients, if the receiver belongs to another cluster of the same name."""
     def __init__(
         self,
         *,
@@ -177,10 +188,11 @@ class Goodbye(_message.Message):
         newest_epoch: _builtins.int = ...,
         holder: _builtins.str = ...,
         holder_boot: _builtins.int = ...,
+        other_cluster: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closing", b"closing", "holder", b"holder", "holder_boot", b"holder_boot", "lasting", b"lasting", "newest_epoch", b"newest_epoch", "why", b"why"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closing", b"closing", "holder", b"holder", "holder_boot", b"holder_boot", "lasting", b"lasting", "newest_epoch", b"newest_epoch", "other_cluster", b"other_cluster", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

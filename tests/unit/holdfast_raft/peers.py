@@ -72,12 +72,13 @@ class Members:
     """The nodes of the cluster: node n has the incarnation n * 1000. Tests replace the methods."""
 
     active_level = 0
+    cluster_incarnation = 0
 
     def admit(self, node: int, incarnation: int) -> bool:
         return incarnation == node * 1000
 
     def incarnation_of(self, node: int) -> int:
-        return 0
+        return node * 1000
 
 
 class Node:
@@ -94,6 +95,7 @@ class Node:
         self.addresses: list[tuple[int, str]] = []
         self.displaced: list[str] = []
         self.unknown_nodes: list[tuple[int, str]] = []
+        self.other_clusters: list[str] = []
         if incarnation is None:
             incarnation = node * 1000
         own = Hello("blue", node, incarnation, "127.0.0.1:8101", "0.1.0", 4000 + node, "a", **hello)
@@ -115,6 +117,9 @@ class Node:
 
     def met_unknown_node(self, node: int, address: str) -> None:
         self.unknown_nodes.append((node, address))
+
+    def met_other_cluster(self, address: str, boot: int) -> None:
+        self.other_clusters.append(address)
 
     @property
     def address(self) -> str:

@@ -46,6 +46,7 @@ class Cluster(Protocol):
     """What the service needs of the node. Implemented in node_stats.py."""
 
     def nodes(self) -> Sequence[NodeView]: ...
+    def problems(self) -> Sequence[str]: ...
     async def transfer(self, group: int, to_node: int | None, timeout_s: float) -> int:
         """Transfers the leadership; returns the new leader. Raises HoldfastError."""
         ...
@@ -167,6 +168,7 @@ class PlacementService:
             node=self._context.node,
             replicas=[message for message, _ in shards],
             placement=[message for message, _ in placement],
+            problems=self._cluster.problems(),
         )
 
     async def transfer_leader(self, request: pb.TransferLeaderRequest, call: Call) -> Any:

@@ -19,6 +19,7 @@ class Facts:
         zeros = ["wal_disk_full", "feature_level", "insecure"]
         zeros += ["tls_expiry_timestamp_seconds", "tls_reload_failed"]
         zeros += ["auth_enabled", "auth_stale", "audit_failing", "audit_dropped_records"]
+        zeros += ["other_cluster_nodes"]
         return {**dict.fromkeys(zeros, 0), "clock_offset_seconds": -0.25}
 
     def peers(self) -> Mapping[int, bool]:

@@ -86,7 +86,7 @@ def test_a_host_name_with_an_unusable_address_works_with_the_others(monkeypatch)
     ("hello", "why"),
     [
         ({"cluster_id": "green"}, "of cluster 'green', not of 'blue'"),
-        ({"node": 9}, "node 9 is not a peer"),
+        ({"node": 9, "incarnation": 9000}, "node 9 is not a peer"),
         ({"incarnation": 1001}, "is not admitted"),
         ({"node": 3, "incarnation": 3000}, "waits to be dialled"),
         ({"epoch": 1 << 63}, "out of range"),
@@ -119,6 +119,7 @@ def test_the_dialler_refuses_an_acceptor_that_is_not_admitted(caplog):
 
     async def run():
         one, two = Node(1), Node(2, incarnation=2001)
+        two.transport._rules.proof_of_other_cluster = lambda _: ""  # as an older version, it accepts
         async with running(one, two):
             await two.seen.until_told("disconnected")
             assert one.seen.events == []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_raft.transport.handshake_codec import Hello
+from holdfast_raft.transport.handshake_codec import Goodbye, Hello
 from holdfast_raft.transport.handshake_rules import (
     BACKOFF_SECONDS_MAX,
     BACKOFF_SECONDS_MIN,
@@ -94,3 +94,40 @@ def test_each_reason_for_a_refusal_is_logged_once(caplog):
         "peer.refused node 9: b",
         "peer.refused node 9: b",
     ]
+
+
+@pytest.mark.parametrize(
+    ("met", "hello", "is_other"),
+    [
+        (1000, {"incarnation": 1001}, True),
+        (1000, {"node": 9, "incarnation": 1001}, True),
+        (0, {"met_node": 2, "met": 2001}, True),
+        (0, {"cluster_incarnation": 8}, True),
+        (0, {"met_node": 3, "met": 3000}, False),
+        (0, {"cluster_incarnation": 0}, False),
+        (1000, {"cluster_incarnation": 8, "met_node": 2, "met": 2000}, False),
+        (1000, {"cluster_id": "green", "incarnation": 1001}, False),
+    ],
+    ids=[
+        "has a member's id", "has a removed node's id", "knows another node by this id", "restored",
+        "expects the former node at this address", "starts late", "survivor of a recovery", "other name",
+    ],
+)  # fmt: skip
+def test_which_peers_belong_to_another_cluster_of_this_name(met, hello, is_other):
+    """They are refused and reported. met: the incarnation under which this node has met the sender's id."""
+    members, reported = Members(), []
+    members.active_level, members.cluster_incarnation, members.incarnation_of = 1, 7, lambda _: met
+    own = HandshakeRules(rules().hello, {1: ""}, members, At(0), None, lambda at, _: reported.append(at))
+    sent = Hello("blue", 1, 1000, "", "", 1, "", address="a:1", program_level=1, cluster_incarnation=7)
+    objection = own.objection(sent._replace(**hello))
+    assert reported == ["a:1"] * is_other
+    assert bool(objection) == (is_other or "cluster_id" in hello)
+
+
+def test_the_refusal_of_an_older_version_proves_another_cluster():
+    """It has only words."""
+    reported = []
+    own = HandshakeRules(rules().hello, {1: ""}, Members(), At(0), None, lambda at, _: reported.append(at))
+    own.take_refusal(Goodbye("node 2 is not a peer of node 1"), "a:1")
+    own.take_refusal(Goodbye("incarnation 00000000000007d0 of node 2 is not admitted: if its data"), "b:1")
+    assert reported == ["b:1"]

@@ -1,0 +1,54 @@
+"""Keeps track of nodes that belong to another cluster with the name of this one.
+
+The handshake recognises and refuses them (holdfast_raft/transport/handshake_rules.py), so the clusters do not
+mix. But clients reach both. No node can tell which one is wanted, so both keep serving and both report it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+log = logging.getLogger(__name__)
+
+REPORT_AFTER_S = 2.0
+"""A shorter contact is no cluster: a new node that ends at its refusal, or a member with old metadata."""
+FORGET_AFTER_S = 10.0
+CONTACTS_MAX = 64
+ADDRESS_CHARS_MAX = 300
+
+
+class OtherCluster:
+    """See the module docstring."""
+
+    def __init__(self, name: str, now: Callable[[], float]) -> None:
+        self._name = name
+        self._now = now
+        self._contacts: dict[tuple[str, int], tuple[float, float]] = {}  # address, process -> first, last
+
+    def met(self, address: str, process: int) -> None:
+        """Records a contact, and logs an address that is reported from now on."""
+        before, now, key = self.addresses(), self._now(), (address[:ADDRESS_CHARS_MAX], process)
+        self._contacts = self._recent()
+        if key in self._contacts or len(self._contacts) < CONTACTS_MAX:
+            self._contacts[key] = self._contacts.get(key, (now, now))[0], now
+        if self.addresses() != before:
+            log.error("node.other_cluster: %s", *self.problems())
+
+    def _recent(self) -> dict[tuple[str, int], tuple[float, float]]:
+        oldest = self._now() - FORGET_AFTER_S
+        return {key: times for key, times in self._contacts.items() if times[1] > oldest}
+
+    def addresses(self) -> list[str]:
+        """Where the nodes of the other cluster are."""
+        recent = self._recent().items()
+        return sorted({address for (address, _), (first, last) in recent if last - first >= REPORT_AFTER_S})
+
+    def problems(self) -> list[str]:
+        """One sentence, or none."""
+        addresses = ", ".join(self.addresses())
+        problem = (
+            f"two clusters are named {self._name!r}: the other one is at {addresses}. Clients may use either."
+            " Stop the nodes of the one that you do not want, and keep their data directories"
+        )
+        return [problem] if addresses else []
