@@ -103,6 +103,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} stalls for over 0.5 s: too little CPU, swapping, or a pause of the machine"
+      - alert: HoldfastBackupOld
+        # For a daily backup. max: a node that was down or is new has not heard of the latest one.
+        expr: time() - (max by (cluster) (holdfast_backup_timestamp_seconds) > 0) > 30 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The latest backup of cluster {{ $labels.cluster }} is over 30 hours old"
+          action: "Read the output of the job that runs holdfast backup create."
+      - alert: HoldfastBackupMissing
+        expr: max by (cluster) (holdfast_backup_timestamp_seconds) == 0
+        for: 30h
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has never been backed up as a whole"
+          action: "Schedule holdfast backup create. If the cluster needs no backups, remove this rule."
       - alert: HoldfastCertificateExpiresSoon
         expr: holdfast_tls_expiry_timestamp_seconds - time() < 14 * 86400 >= 2 * 86400
         for: 5m

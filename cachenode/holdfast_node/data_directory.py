@@ -8,6 +8,7 @@
     admin.sock       with TLS: whoever connects to it is an administrator
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint
+    backup.times     when the latest backups have finished; a hint
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -46,6 +47,7 @@ MEMBERS = "members.json"
 METADATA = "cluster.news"
 CONFIGURED = "configured.json"
 ACCESS = "access.table"
+BACKUP_TIMES = "backup.times"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
 _TEMPORARY = ".new"
@@ -226,6 +228,14 @@ class DataDirectory:
     def save_access(self, table: bytes) -> None:
         """Stores the access table durably. Raises OSError. May run in a thread."""
         _replace_durably(self.path / ACCESS, table)
+
+    def saved_backup_times(self) -> bytes:
+        """What `save_backup_times` wrote last. Raises OSError."""
+        return (self.path / BACKUP_TIMES).read_bytes()
+
+    def save_backup_times(self, times: bytes) -> None:
+        """Not synced, as it is a hint. Raises OSError."""
+        self._replace_hint(BACKUP_TIMES, times)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""

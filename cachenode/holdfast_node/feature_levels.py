@@ -27,7 +27,7 @@ FEATURES: Final = {
         "near caches follow watches",
         "device documents",
     ),
-    4: ("certificates can be revoked",),
+    4: ("certificates can be revoked", "a restore can replace the users of a running cluster"),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 

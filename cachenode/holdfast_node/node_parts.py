@@ -133,7 +133,7 @@ class NodeParts:
         self._follow_moves(moves)
         self._open_gate()
         self._node = NodeStats(
-            config, installed_version(), self._driver, self._transport, self._core, tls, self._gate
+            config, installed_version(), self._driver, self._transport, self._core, tls, self._gate, directory
         )
         self._metrics = Metrics(self._traffic, self._node)
         self._context = NodeContext(
@@ -373,7 +373,7 @@ class NodeParts:
             *WatchService(context, self._forwarder).methods(),
             *PlacementService(context, self._node, self._core, self._forwarder).methods(),
             *AccessService(context, access).methods(),
-            *BackupService(context, self._core, access).methods(),
+            *BackupService(context, self._core, access, self._node.backups).methods(),
             *reflection.methods(),
         ]
         handlers = Handlers(context, config, methods), Handlers(context, config, for_devices)

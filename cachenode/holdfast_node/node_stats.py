@@ -23,7 +23,9 @@ from holdfast_raft.transport.handshake_codec import Hello
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.config import Config
+from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.network.certificates import NodeCertificates
@@ -56,7 +58,9 @@ class NodeStats:
         core: NodeCore,
         tls: NodeCertificates | None,
         gate: Gate,
+        directory: DataDirectory,
     ) -> None:
+        self.backups = BackupTimes(directory)
         self._tls = tls
         self._gate = gate
         self._is_insecure = bool(config.exposed())
@@ -207,6 +211,8 @@ class NodeStats:
         figures = {
             "wal_disk_full": float(self._driver.disk_is_full()),
             "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
+            "backup_timestamp_seconds": self.backups.whole,
+            "backup_partial_timestamp_seconds": self.backups.partial,
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),

@@ -1,5 +1,5 @@
 # A daily backup, with retention: docs/operations/backup.md. Build the image with --build-arg PACKAGES=s3fs, then:
-#   kubectl create secret generic holdfast-backup-tls --from-file certs/ca.crt,certs/backup.crt,certs/backup.key
+#   kubectl create secret generic holdfast-backup-tls --from-file certs/ca.crt,certs/backup.crt,certs/backup.key,backup.secret
 #   kubectl create secret generic holdfast-backup-store --from-env-file store.env
 #   kubectl apply -f deploy/backup/cronjob.yaml
 apiVersion: batch/v1
@@ -27,7 +27,8 @@ spec:
           containers:
             - name: backup
               image: registry.example.com/holdfast:0.2.0
-              command: [holdfast, backup, create, "s3://BUCKET/holdfast", --keep, "14", --timeout, 1m]
+              command: [holdfast, backup, create, "s3://BUCKET/holdfast", --keep, "14", --timeout, 1m,
+                        --key-file, /etc/holdfast/tls/backup.secret]
               env:
                 - {name: HOLDFAST_ENDPOINTS, value: "holdfast.holdfast.svc:7400"}
                 - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}

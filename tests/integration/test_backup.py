@@ -178,7 +178,7 @@ def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
         ("manifest.json", lambda data: data[:200], "is cut"),
         ("manifest.json", lambda data: b"[]", "not that of a Holdfast backup"),
         ("manifest.json", lambda data: data.replace(b'"test"', b'"prod"'), "was changed"),
-        ("manifest.json", lambda data: data.replace(b'"format": 1', b'"format": 2'), "newer version"),
+        ("manifest.json", lambda data: data.replace(b'"format": 1', b'"format": 3'), "newer version"),
     ],
 )
 def test_a_damaged_backup_changes_nothing(cluster, tmp_path, name, change, cause):
@@ -191,6 +191,50 @@ def test_a_damaged_backup_changes_nothing(cluster, tmp_path, name, change, cause
         message = command(cluster, f"backup {line}", 1)["error"]
         assert (cause in message, name in message) == (True, True), message
     assert command(cluster, "auth status")["version"] == version
+
+
+@pytest.mark.slow
+def test_rights_return_with_a_second_restore(tmp_path):
+    """A cluster that serves already gets users only if asked, and stays open only if asked."""
+    (tmp_path / "secret").write_text("ab" * 32)
+    backups = f"{tmp_path}/backups --key-file {tmp_path}/secret"
+    with secured(tmp_path / "old", 1) as old:
+        old.run("put card 1234")
+        old.run("auth namespace default --audit-writes --refuse-after 1h")
+        old.run("user create saver --role backup")
+        saver = {"HOLDFAST_TOKEN": old.run("token create saver")["secret"]}
+        old.run(f"backup create {backups}", 0, saver)
+        assert backup_times(old)["holdfast_backup_timestamp_seconds"] > 0
+
+    with contextlib.closing(SecuredCluster(tmp_path / "new", 1, old.certificates)) as new:
+        new.start(init=True)
+        assert "--no-users" in new.run(f"backup restore {backups}", 3)["error"]
+        assert not new.run(f"backup restore {backups} -n default --as copy --no-users")["rights_enabled"]
+        (settings,) = new.run("auth status")["namespaces"]
+        assert (settings["name"], settings["audit_writes"], settings["refuse_after_ms"]) == (
+            "copy",
+            True,
+            3_600_000,
+        )
+
+        new.run("user create early --role admin")
+        planned = new.run(f"backup restore {backups} --replace-users --dry-run")
+        assert (planned["keys"], planned["user_count"], planned["rights_enabled"]) == (1, 2, True)
+        new.run(f"backup restore {backups} --replace-users")
+        assert [user["name"] for user in new.run("user list")] == ["admin", "saver"]
+        assert new.run("get card", 0, saver)["value"] == "1234"
+        assert new.run("put card 0", 3, saver)["reason"] == "PERMISSION_DENIED"
+        assert [each["name"] for each in new.run("auth status")["namespaces"]] == ["copy", "default"]
+
+
+def backup_times(cluster, node=1):
+    lines = (line.split() for line in cluster.nodes[node].ask("/metrics")[1].splitlines())
+    return {line[0]: float(line[1]) for line in lines if line[0].startswith("holdfast_backup")}
+
+
+def test_every_node_knows_the_time_of_the_latest_backup(cluster):
+    """The fixture has made one."""
+    assert all(backup_times(cluster, node)["holdfast_backup_timestamp_seconds"] for node in cluster.nodes)
 
 
 def test_a_backup_of_another_cluster_needs_a_flag(cluster, tmp_path):

@@ -234,7 +234,7 @@ TO_MONITOR = {
 }
 FURTHER = {
     "observer": TO_MONITOR,
-    "saver": TO_MONITOR | {"GetCatalog", "ReadShard"},
+    "saver": TO_MONITOR | {"GetCatalog", "ReadShard", "RecordBackup"},
     "owner": {"SetNamespace", "DeleteNamespace"},
 }
 

@@ -27,7 +27,7 @@ from tests.certificates import Certificates
 from tests.repo.sources import PACKAGES, ROOT
 
 DEPLOY = ROOT / "deploy"
-ALERT_CASES = ROOT / "tests" / "repo" / "alerts.yaml"
+ALERT_CASES = sorted((ROOT / "tests" / "repo").glob("alerts*.yaml"))
 HISTOGRAM_SERIES = ("_bucket", "_count", "_sum")
 
 
@@ -144,7 +144,7 @@ def test_the_documented_scrape_job_has_what_the_alerts_need():
 def test_every_alert_fires_in_a_case():
     """The first case is silent: there, no alert is expected."""
     groups = yaml.safe_load((DEPLOY / "prometheus-rules.yaml").read_text())["groups"]
-    silent, *others = yaml.safe_load(ALERT_CASES.read_text())["tests"]
+    silent, *others = (case for file in ALERT_CASES for case in yaml.safe_load(file.read_text())["tests"])
     fired = re.findall(r'alertname="(\w+)"', str(others))
 
     assert "alertname" not in str(silent)
@@ -155,7 +155,7 @@ def test_every_alert_fires_in_a_case():
 def test_alerts_fire_as_their_cases_say():
     """By Prometheus's own test tool."""
     done = subprocess.run(
-        ["promtool", "test", "rules", str(ALERT_CASES)],
+        ["promtool", "test", "rules", *ALERT_CASES],
         capture_output=True,
         text=True,
         check=False,

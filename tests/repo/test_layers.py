@@ -99,7 +99,7 @@ STOPS_AT = {
     "fsspec": ("holdfast_cli.backup.store",),
     "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*",),
-    "cryptography": ("holdfast_cli.certs.authority",),
+    "cryptography": ("holdfast_cli.certs.authority", "holdfast_cli.backup.encryption"),
     "prompt_toolkit": ("holdfast_cli.shell.*",),
     "uvloop": (
         "holdfast_cli.bench.worker",  # if it is installed

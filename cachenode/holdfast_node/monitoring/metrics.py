@@ -112,6 +112,13 @@ METRICS: tuple[Described, ...] = (
         (),
         "1 while writes are refused because the data disk is full.",
     ),
+    Described(
+        "holdfast_backup_timestamp_seconds",
+        "gauge",
+        (),
+        "When the latest backup of the whole cluster finished. 0: this node knows of none.",
+    ),
+    Described("holdfast_backup_partial_timestamp_seconds", "gauge", (), "The same for a backup with -n."),
     Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
     Described("holdfast_insecure", "gauge", (), "1 if this node accepts plaintext from other machines."),
     Described(

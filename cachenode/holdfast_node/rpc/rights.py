@@ -48,7 +48,7 @@ _FOR_MONITORS: Final = frozenset((
     "Placement/ListNodes", "Placement/ListReplicas", "Placement/ListPlans", "Placement/GetPlan",
     "Placement/GetPlanning", "Placement/ExplainPlanning", "Placement/GetUpgrade", "Placement/ListHotKeys",
 ))  # fmt: skip
-_FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard"))
+_FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard", "Backup/RecordBackup"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))
 _NOT_RECORDED: Final = _FOR_ANY_USER | _FOR_MONITORS | {
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Backup/WriteRecords",

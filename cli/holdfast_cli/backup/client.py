@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -14,10 +15,11 @@ from holdfast._shared import retry
 from holdfast._shared.network.channels import describe, refusal_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast.v1.backup_pb2_grpc import BackupStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
-from holdfast_cli.commands import CommandError
+from holdfast_cli.commands import CommandError, note
 from holdfast_cli.placement.client import PlacementClient
 
 PATIENCE_TIMEOUTS = 6
@@ -31,11 +33,21 @@ T = TypeVar("T")
 class BackupClient(PlacementClient):
     """Use as an async context manager."""
 
-    services = (PlacementStub, BackupStub)
+    services = (PlacementStub, BackupStub, AccessStub)
 
     async def catalog(self) -> pb.GetCatalogResponse:
         answer: pb.GetCatalogResponse = await self.query("GetCatalog", pb.GetCatalogRequest())
         return answer
+
+    async def record(self, request: pb.RecordBackupRequest) -> None:
+        """Tells every node of a finished backup, for its metrics. A failure is only a warning."""
+        answers: list[Any] = []
+        with contextlib.suppress(HoldfastError, CommandError):
+            stubs = [self.stub(node.address) for node in await self.nodes() if node.address]
+            calls = (stub.RecordBackup(request, timeout=self.query_timeout_s) for stub in stubs)
+            answers = await asyncio.gather(*calls, return_exceptions=True)
+        if all(isinstance(answer, BaseException) for answer in answers):
+            note("warning: no node has recorded this backup in its metrics: they are down, or too old for it")
 
     async def patiently(self, step: Callable[[int], Awaitable[T]]) -> T:
         """Repeats a step, which gets the number of its attempt, while its failure may pass."""

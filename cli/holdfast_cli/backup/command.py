@@ -7,8 +7,9 @@ from typing import Any
 import click
 
 from holdfast_cli.access.calls import time_text
-from holdfast_cli.backup import create, restore, store
+from holdfast_cli.backup import create, encryption, inventory, restore, store
 from holdfast_cli.commands import (
+    CommandError,
     Options,
     cluster_options,
     dry_run_option,
@@ -24,11 +25,14 @@ _CREATE = """
 # Back up the cluster, and keep the newest 14 backups
 $ holdfast backup create /var/backups/holdfast --keep 14
 
-# To an object store; this one needs the package s3fs
-$ holdfast backup create s3://bucket/holdfast
+# Encrypted, to an object store; this one needs the package s3fs
+$ holdfast backup create s3://bucket/holdfast --key-file backup.secret
 """
 
 _RESTORE = """
+# See what it would bring
+$ holdfast backup restore /var/backups/holdfast --dry-run
+
 # Everything, from the newest backup, into nodes that were started with --restore
 $ holdfast backup restore /var/backups/holdfast
 
@@ -48,22 +52,41 @@ def register(root: click.Group) -> None:
     verb(group, "restore", _RESTORE)(restore_backup)
 
 
-def _fields(folder: store.Folder) -> dict[str, Any]:
-    found: dict[str, Any] = dict.fromkeys(
-        ("cluster_id", "created_ms", "namespaces", "partial", "keys", "bytes")
-    )
-    try:
-        manifest = folder.manifest()
-    except store.DamagedBackupError:
-        return {"backup": folder.shown, "state": "damaged" if folder.is_complete() else "unfinished", **found}
-    sums = sum(image.keys for image in manifest.images), sum(image.size for image in manifest.images)
-    facts = (manifest.catalog.cluster_id, manifest.created_ms, manifest.namespaces, manifest.partial, *sums)
-    return {"backup": folder.shown, "state": "complete", **dict(zip(found, facts, strict=True))}
+_key_option = click.option(
+    "--key-file",
+    metavar="FILE",
+    help="The backup is encrypted with the key in this file: 64 hexadecimal digits.",
+)
+_FIELDS = (
+    "cluster_id", "incarnation", "created_ms", "namespaces", "partial", "keys", "bytes", "user_count",
+    "rights_enabled", "key_id",
+)  # fmt: skip
+
+
+def _folder(url: str, key_file: str | None) -> store.Folder:
+    return store.Folder(url, None if key_file is None else encryption.Key.from_file(key_file))
+
+
+def _fields(backup: inventory.Backup | inventory.Unusable) -> dict[str, Any]:
+    if isinstance(backup, inventory.Unusable):
+        return {"backup": backup.folder.shown, "state": backup.state, **dict.fromkeys(_FIELDS)}
+    s = backup.summary
+    facts = (
+        s.cluster_id, s.incarnation, s.created_ms, list(s.keys), s.partial, s.keys_in(()), s.size, s.users,
+        s.rights_enabled, s.key_id,
+    )  # fmt: skip
+    return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, facts, strict=True))}
 
 
 def _summary(found: dict[str, Any]) -> str:
     namespaces = count_text(len(found["namespaces"]), "namespace")
-    return f"{count_text(found['keys'], 'key')} of {namespaces} in {size_text(found['bytes'])}"
+    text = f"{count_text(found['keys'], 'key')} of {namespaces} in {size_text(found['bytes'])}"
+    return f"{text}, encrypted with key {found['key_id']}" if found["key_id"] else text
+
+
+def _warn(*warnings: str) -> None:
+    for text in filter(None, warnings):
+        note(f"warning: {text}")
 
 
 @click.argument("place")
@@ -73,88 +96,111 @@ def _summary(found: dict[str, Any]) -> str:
     "--load", "load_percent", type=click.IntRange(1, 100), default=20,
     help="Percent of its time that one node spends on it. Default: 20.",
 )  # fmt: skip
+@_key_option
 @cluster_options
 def create_backup(
-    options: Options, place: str, only: tuple[str, ...], keep: int | None, load_percent: int
+    options: Options,
+    place: str,
+    only: tuple[str, ...],
+    keep: int | None,
+    load_percent: int,
+    key_file: str | None,
 ) -> None:
     """Backs up keys, namespaces and users while the cluster serves.
 
     PLACE is a folder or a URL. The backup gets a new folder in it, whose name is printed. Each shard is saved
     at one moment, and has every write that was acknowledged before the command started.
     """
-    where = store.Folder(place)
+    where = _folder(place, key_file)
     folder = run(create.create(options, where, only, load_percent))
-    found = _fields(folder)
+    backup = inventory.Backup(folder, folder.summary())
+    found = _fields(backup)
     if not options.is_json:
         note(f"saved and read back: {_summary(found)}")
         click.echo(folder.shown)
-    deleted = where.prune(folder, keep) if keep else []
+    deleted, warnings, failures = inventory.prune(where, backup, keep) if keep else ([], [], [])
+    _warn(*warnings)
     if options.is_json:
         print_json({**found, "deleted": deleted})
     elif deleted:
         note(f"deleted: {', '.join(deleted)}")
+    if failures:
+        raise CommandError(
+            f"the backup is complete, but --keep could not delete {count_text(len(failures), 'old one')}:"
+            f" {failures[0]}. If the store forbids deleting, leave out --keep and let it expire them"
+        )
 
 
 @click.argument("place")
 @output_option
 def list_backups(options: Options, place: str) -> None:
-    """Lists the backups in a place, oldest first. Reads only their manifests."""
-    rows = [_fields(folder) for folder in store.Folder(place).backups()]
+    """Lists the backups in a place, oldest first. Reads only their manifests, and needs no key."""
+    found = inventory.survey(store.Folder(place))
+    rows = [_fields(each) for each in found]
+    _warn(
+        *(each.why for each in found if isinstance(each, inventory.Unusable) and each.state != "unfinished")
+    )
     if options.is_json:
         print_json(rows)
         return
-    print_table(
-        ("BACKUP", "CREATED", "STATE", "KEYS", "SIZE", "NAMESPACES"),
-        [
-            (
-                r["backup"],
-                time_text(r["created_ms"]),
-                r["state"],
-                r["keys"],
-                r["bytes"] and size_text(r["bytes"]),
-                r["namespaces"],
-            )
-            for r in rows
-        ],
-    )
+    columns = {
+        "BACKUP": "backup", "CREATED": "created_ms", "STATE": "state", "KEYS": "keys", "SIZE": "bytes",
+        "INCARNATION": "incarnation", "USERS": "user_count", "RIGHTS": "rights_enabled", "KEY": "key_id",
+        "NAMESPACES": "namespaces",
+    }  # fmt: skip
+    for row in rows:
+        row.update(created_ms=time_text(row["created_ms"]), bytes=row["bytes"] and size_text(row["bytes"]))
+    print_table(list(columns), [[row[field] for field in columns.values()] for row in rows])
 
 
 @click.argument("backup")
+@_key_option
 @output_option
-def verify(options: Options, backup: str) -> None:
+def verify(options: Options, backup: str, key_file: str | None) -> None:
     """Reads a whole backup and checks it. Needs no cluster.
 
     BACKUP is the folder of a backup, or a place: then its newest one is taken.
     """
-    folder = store.Folder(backup).newest()
-    create.verify(folder, folder.manifest())
+    folder, doubt, warnings = inventory.newest(_folder(backup, key_file))
+    _warn(*warnings, doubt)
+    manifest = folder.manifest()
+    create.verify(folder, manifest)
+    found = _fields(inventory.Backup(folder, manifest.summary(folder.key)))
     if options.is_json:
-        print_json(_fields(folder))
+        print_json(found)
     else:
-        click.echo(f"{folder.shown} is whole: {_summary(_fields(folder))}")
+        click.echo(f"{folder.shown} is whole: {_summary(found)}")
 
 
 @click.argument("backup", required=False)
 @click.option("-n", "--namespace", "only", multiple=True, help="Only this namespace. May be repeated.")
 @click.option("--as", "new_name", metavar="NAME", help="With one -n: restore it under this name.")
 @click.option("--other-cluster", is_flag=True, help="Accept a backup of a cluster with another name.")
-@click.option("--no-users", is_flag=True, help="Leave out users, roles and tokens. Rights stay off.")
+@click.option("--no-users", is_flag=True, help="Leave out users, roles and tokens. Rights stay as they are.")
+@click.option(
+    "--replace-users", is_flag=True,
+    help="Restore users, roles and tokens in place of the cluster's, and turn rights on if it has them on.",
+)  # fmt: skip
 @click.option("--abort", is_flag=True, help="End an unfinished restore, and leave its namespaces empty.")
+@_key_option
 @dry_run_option
 @cluster_options
 def restore_backup(
     options: Options, backup: str | None, only: tuple[str, ...], new_name: str | None, other_cluster: bool,
-    no_users: bool, abort: bool, dry_run: bool,
+    no_users: bool, replace_users: bool, abort: bool, key_file: str | None, dry_run: bool,
 ) -> None:  # fmt: skip
     """Restores namespaces that are empty or do not exist.
 
-    BACKUP is the folder of a backup, or a place: then its newest one is taken. All nodes must be up. If they
-    were started with --restore, users, roles, tokens and the planner's settings are restored too.
+    BACKUP is the folder of a backup, or a place: then its newest one is taken, unless that would be a guess.
+    All nodes must be up. If they were started with --restore, users, roles, tokens and the planner's settings
+    are restored too.
     """
     if abort == (backup is not None) or (abort and (dry_run or only)):
         raise click.UsageError("give a BACKUP, or --abort alone")
     if new_name is not None and len(only) != 1:
         raise click.UsageError("--as needs exactly one -n")
+    if no_users and replace_users:
+        raise click.UsageError("give --no-users or --replace-users, not both")
     options.note_cluster()
     if backup is None:
         opened = run(restore.abort(options), continues=restore.UNFINISHED)
@@ -162,18 +208,28 @@ def restore_backup(
         text = f"the restore of {', '.join(opened)} is undone"
     else:
         names = {name: name if new_name is None else new_name for name in only}
-        folder = store.Folder(backup).newest()
+        folder, doubt, warnings = inventory.newest(_folder(backup, key_file), names)
+        _warn(*warnings)
+        if doubt:
+            raise CommandError(doubt)
+        users = replace_users if replace_users or no_users else None
         work = restore.restore(
-            options, folder, names, other_cluster=other_cluster, users=not no_users, dry_run=dry_run
+            options, folder, names, other_cluster=other_cluster, users=users, dry_run=dry_run
         )
         found = run(work, continues="" if dry_run else restore.UNFINISHED)
-        what = "would restore" if dry_run else f"restored {count_text(found['keys'], 'key')} into"
-        text = (
-            f"{what} {', '.join(found['namespaces'])} from {folder.shown},"
-            f" {'with' if found['users'] else 'without'}"
-            f" users; rights are {'on' if found['rights_enabled'] else 'off'}"
-        )
+        text = _restored(found)
     if options.is_json:
         print_json(found)
     else:
         note(text)
+
+
+def _restored(found: dict[str, Any]) -> str:
+    is_dry, settings = found["dry_run"], ", ".join(found["access_settings"])
+    return (
+        f"{'would restore' if is_dry else 'restored'} {count_text(found['keys'], 'key')} into"
+        f" {', '.join(found['namespaces'])} from {found['backup']} (incarnation {found['incarnation']}),"
+        f" {'with ' + count_text(found['user_count'], 'user') if found['users'] else 'without users'}"
+        f"{settings and ', with the access settings of ' + settings};"
+        f" rights {'would be' if is_dry else 'are'} {'on' if found['rights_enabled'] else 'off'}"
+    )

@@ -39,6 +39,7 @@ async def create(options: Options, place: Folder, only: Sequence[str], load_perc
             with contextlib.suppress(CommandError):
                 folder.delete()
             raise
+        await client.record(pb.RecordBackupRequest(partial=bool(only)))
     return folder
 
 
@@ -111,7 +112,7 @@ class _Imaging:
         total = sum(space.keys for space in self._known.catalog.namespaces)
         try:
             head = await asyncio.wait_for(call.read(), timeout_s)
-            with contextlib.closing(self._folder.writer(shard.group)) as writer:
+            with self._folder.writer(shard.group) as writer:
                 while (response := await asyncio.wait_for(call.read(), timeout_s)) is not EOF:
                     writer.add(response.records)
                     keys += len(response.records.places)

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import base64
+import contextlib
 import hashlib
 import heapq
+import io
 import itertools
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from google.protobuf import json_format
 from holdfast.keys import KeyRange
 from holdfast.v1 import backup_pb2 as pb
 
-FORMAT = 1
+from holdfast_cli.backup.encryption import Key, NotAuthenticError
+
+PLAIN_FORMAT, ENCRYPTED_FORMAT = 1, 2
 
 
 class Image(NamedTuple):
@@ -29,15 +34,6 @@ class Image(NamedTuple):
     keys: int
     size: int
     sha256: str
-
-    @property
-    def file(self) -> str:
-        return file_of(self.group)
-
-
-def file_of(group: int) -> str:
-    """The name of the file with a shard's image."""
-    return f"shard-{group:d}.gz"
 
 
 def pieces(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Image | None]]:
@@ -62,6 +58,46 @@ def pieces(images: Iterable[Image], namespace: str) -> list[tuple[KeyRange, Imag
     return found
 
 
+class Summary(NamedTuple):
+    """What can be read of a backup without its key.
+
+    Attributes:
+        created_ms, cluster_time_ms: by the clock of the machine that made it, and by that of the shards.
+        keys: by namespace. log_indexes: by group.
+        key_id: None if it is not encrypted.
+    """
+
+    cluster_id: str
+    incarnation: int
+    created_ms: int
+    cluster_time_ms: int
+    partial: bool
+    keys: dict[str, int]
+    size: int
+    users: int
+    rights_enabled: bool
+    log_indexes: dict[str, int]
+    key_id: str | None
+
+    def keys_in(self, namespaces: Collection[str]) -> int:
+        """namespaces: empty for all."""
+        return sum(self.keys.get(name, 0) for name in namespaces or self.keys)
+
+    @property
+    def series(self) -> tuple[str, int, list[str]]:
+        """Equal for backups that can replace each other."""
+        return self.cluster_id, self.incarnation, sorted(self.keys) if self.partial else []
+
+    @classmethod
+    def decode(cls, data: bytes) -> Summary:
+        """Of an encoded manifest. Raises ValueError with the end of a sentence about the file."""
+        document = _checked(data)
+        with _parsing():
+            if document["format"] == ENCRYPTED_FORMAT:
+                return cls(*(document["summary"][name] for name in cls._fields))
+        return Manifest.decode(data, None).summary(None)
+
+
 class Manifest(NamedTuple):
     """See the module docstring. partial: it has only some namespaces of its cluster."""
 
@@ -75,28 +111,48 @@ class Manifest(NamedTuple):
     def namespaces(self) -> list[str]:
         return [namespace.name for namespace in self.catalog.namespaces]
 
-    def encode(self) -> bytes:
-        """JSON with a checksum of its own."""
+    def summary(self, key: Key | None) -> Summary:
+        catalog, images, keys = self.catalog, self.images, dict.fromkeys(self.namespaces, 0)
+        for image in images:
+            keys[image.namespace] += image.keys
+        return Summary(
+            cluster_id=catalog.cluster_id,
+            incarnation=catalog.incarnation or 1,
+            created_ms=self.created_ms,
+            cluster_time_ms=max((image.stamp_ms for image in images), default=0) or self.created_ms,
+            partial=self.partial,
+            keys=keys,
+            size=sum(image.size for image in images),
+            users=sum(row.startswith("user/") for row in catalog.access),
+            rights_enabled=catalog.access_enabled,
+            log_indexes={str(image.group): image.log_index for image in images},
+            key_id=key.id if key else None,
+        )
+
+    def encode(self, key: Key | None) -> bytes:
+        """JSON with a checksum of its own. With a key, it shows only the summary."""
         document = self._asdict() | {
-            "format": FORMAT,
+            "format": PLAIN_FORMAT,
             "catalog": json_format.MessageToDict(self.catalog, preserving_proto_field_name=True),
             "images": [i._asdict() | {"start": i.start.hex(), "end": i.end.hex()} for i in self.images],
         }
+        if key is not None:
+            summary = self.summary(key)._asdict()
+            encryptor = key.encryptor(_canonical(summary))
+            hidden = base64.b64encode(encryptor.update(_canonical(document)) + encryptor.finalize())
+            document = {"format": ENCRYPTED_FORMAT, "summary": summary, "encrypted": hidden.decode()}
         return json.dumps(document | {"sha256": _digest(document)}, indent=1, sort_keys=True).encode() + b"\n"
 
     @classmethod
-    def decode(cls, data: bytes) -> Manifest:
-        """Raises ValueError with the end of a sentence about the file."""
-        try:
-            document = json.loads(data)
-            is_newer, is_whole = document["format"] > FORMAT, document.pop("sha256") == _digest(document)
-            found = cls._of(document) if is_whole and not is_newer else None
-        except (ValueError, KeyError, TypeError, RecursionError, json_format.ParseError):
-            raise ValueError("is cut, damaged, or not that of a Holdfast backup") from None
-        if found is None:
-            raise ValueError(
-                "needs a newer version of Holdfast" if is_newer else "was changed: its checksum differs"
-            )
+    def decode(cls, data: bytes, key: Key | None) -> Manifest:
+        """key: that of its summary. Raises ValueError with the end of a sentence about the file."""
+        document = _checked(data)
+        with _parsing():
+            if key is not None:
+                hidden = io.BytesIO(base64.b64decode(document["encrypted"]))
+                plain = key.decrypting(hidden.read, _canonical(document["summary"]))
+                document = json.loads(plain.read(len(data)))
+            found = cls._of(document)
         for name in found.namespaces:
             if any(image is None for _, image in pieces(found.images, name)):
                 raise ValueError(f"has a gap in namespace {name}")
@@ -109,5 +165,33 @@ class Manifest(NamedTuple):
         return cls(document["created_ms"], document["version"], document["partial"], catalog, tuple(images))
 
 
+@contextlib.contextmanager
+def _parsing() -> Iterator[None]:
+    try:
+        yield
+    except NotAuthenticError:
+        raise ValueError("was changed by someone without its key") from None
+    except (ValueError, KeyError, TypeError, RecursionError, json_format.ParseError):
+        raise ValueError("is cut, damaged, or not that of a Holdfast backup") from None
+
+
+def _checked(data: bytes) -> dict[str, Any]:
+    with _parsing():
+        document: dict[str, Any] = json.loads(data)
+        is_newer, is_whole = (
+            document["format"] > ENCRYPTED_FORMAT,
+            document.pop("sha256") == _digest(document),
+        )
+    if is_newer or not is_whole:
+        raise ValueError(
+            "needs a newer version of Holdfast" if is_newer else "was changed: its checksum differs"
+        )
+    return document
+
+
+def _canonical(document: dict[str, Any]) -> bytes:
+    return json.dumps(document, sort_keys=True).encode()
+
+
 def _digest(document: dict[str, Any]) -> str:
-    return hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()
+    return hashlib.sha256(_canonical(document)).hexdigest()

@@ -12,27 +12,46 @@ import asyncio
 import secrets
 import time
 from bisect import bisect_left
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
-from holdfast.v1 import placement_pb2
 
+from holdfast_cli.backup import rights
 from holdfast_cli.backup.client import BackupClient, as_temporary
-from holdfast_cli.backup.create import verify
 from holdfast_cli.backup.manifest import Manifest, pieces
 from holdfast_cli.backup.store import Folder
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options
 from holdfast_cli.placement.progress_display import ProgressDisplay
 
 WRITES_IN_FLIGHT = 4
+REVISIONS_AFTER_BACKUP = 1 << 32
+"""More than a shard has used between a backup and its loss. It counts if this machine's clock is behind."""
 UNFINISHED = (
     "namespaces that were closed stay so: repeat the command, or run `holdfast backup restore --abort`"
 )
+
+
+class _Work(NamedTuple):
+    """What a restore brings. names: as for `restore`. users: they replace those of the cluster."""
+
+    folder: Folder
+    manifest: Manifest
+    names: Mapping[str, str]
+    settings: list[access_pb2.NamespaceAccess]
+    users: bool
+
+    def records(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
+        """The keys of a namespace in order, with the stamps of their images. Raises DamagedBackupError."""
+        for keys, image in pieces(self.manifest.images, namespace):
+            assert image is not None, "a manifest has no gap"
+            for records in self.folder.read(image):
+                yield _within(records, keys), image.stamp_ms
 
 
 async def restore(
@@ -41,11 +60,14 @@ async def restore(
     names: Mapping[str, str],
     *,
     other_cluster: bool,
-    users: bool,
+    users: bool | None,
     dry_run: bool,
 ) -> dict[str, Any]:
-    """Returns JSON fields. names: of namespaces in the backup, with their new names; empty: all."""
-    manifest = folder.manifest()
+    """Returns JSON fields.
+
+    names: of namespaces in the backup, with their new names; empty: all. users: None if no option says.
+    """
+    manifest, is_all = folder.manifest(), not names
     for name in names.keys() - manifest.namespaces:
         raise error(
             Reason.UNKNOWN_NAMESPACE, f"the backup has no namespace {name!r}, only {manifest.namespaces}"
@@ -54,20 +76,31 @@ async def restore(
     manifest = manifest._replace(images=tuple(image for image in manifest.images if image.namespace in names))
     async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
         known = await client.patiently(lambda _: client.catalog())
-        is_whole = known.restore.whole_cluster
-        if not (users and is_whole):
-            manifest.catalog.ClearField("access")
-            manifest.catalog.access_enabled = False
-        await _check_cluster(client, manifest.catalog, known, other_cluster=other_cluster)
+        saved = manifest.catalog
+        _check_cluster(saved, known.catalog, other_cluster=other_cluster)
+        users = rights.brings_users(saved, known, asked=users, is_all=is_all)
+        work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
+        if users:
+            rights.add_settings(saved, work.settings)
+        else:
+            saved.ClearField("access")
+            saved.access_enabled = False
+        if saved.access_enabled and any(node.tls not in ("", "require") for node in await client.nodes()):
+            raise _refused(
+                "the backup has rights on, which need TLS on all nodes: set it up, or add --no-users"
+            )
         steps = _Steps(client, known)
         await steps.check_empty(names.values())
-        verify(folder, manifest)
+        keys = sum(len(records.places) for name in names for records, _ in work.records(name))
         if not dry_run:
-            await steps.run(folder, manifest, names)
+            await steps.run(work)
+    summary = manifest.summary(folder.key)
     return {
-        "backup": folder.shown, "namespaces": sorted(names.values()), "keys": None if dry_run else steps.keys,
-        "whole_cluster": is_whole, "users": users and is_whole, "dry_run": dry_run,
-        "rights_enabled": manifest.catalog.access_enabled or known.catalog.access_enabled,
+        "backup": folder.shown, "namespaces": sorted(names.values()), "keys": keys,
+        "whole_cluster": known.restore.whole_cluster, "users": users, "dry_run": dry_run,
+        "rights_enabled": saved.access_enabled or known.catalog.access_enabled,
+        "incarnation": summary.incarnation, "created_ms": summary.created_ms, "user_count": summary.users,
+        "access_settings": sorted(each.name for each in work.settings),
     }  # fmt: skip
 
 
@@ -89,27 +122,23 @@ async def abort(options: Options) -> list[str]:
     return list(known.restore.namespaces)
 
 
-async def _check_cluster(
-    client: BackupClient, saved: pb.Catalog, known: pb.GetCatalogResponse, *, other_cluster: bool
-) -> None:
-    if saved.cluster_id != known.catalog.cluster_id and not other_cluster:
+def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: bool) -> None:
+    if saved.cluster_id != present.cluster_id and not other_cluster:
         raise _refused(
-            f"the backup is of cluster {saved.cluster_id!r}, this is {known.catalog.cluster_id!r}: if that"
+            f"the backup is of cluster {saved.cluster_id!r}, this is {present.cluster_id!r}: if that"
             " is intended, add --other-cluster"
         )
-    if saved.feature_level > known.catalog.feature_level:
+    if saved.feature_level > present.feature_level:
         raise _refused(
             f"the backup needs feature level {saved.feature_level}: see `holdfast cluster upgrade`"
         )
-    if saved.access_enabled and any(node.tls not in ("", "require") for node in await client.nodes()):
-        raise _refused("the backup has rights on, which need TLS on all nodes: set it up, or add --no-users")
 
 
 class _Steps:
     """One restore."""
 
     def __init__(self, client: BackupClient, known: pb.GetCatalogResponse) -> None:
-        self.keys = 0
+        self._keys = 0
         self._client = client
         self._id = secrets.randbits(52) + 1
         self._staged: Collection[str] = known.restore.staged
@@ -127,7 +156,8 @@ class _Steps:
             if replica.status.keys and is_current and name in names and name not in self._staged:
                 raise _not_empty(name)
 
-    async def run(self, folder: Folder, manifest: Manifest, names: Mapping[str, str]) -> None:
+    async def run(self, work: _Work) -> None:
+        manifest, names = work.manifest, work.names
         has_begun, advice = False, UNFINISHED
         try:
             begun = await self.begin(names.values(), access_enabled=manifest.catalog.access_enabled)
@@ -142,9 +172,12 @@ class _Steps:
             with ProgressDisplay("restore", is_quiet=True) as display:
                 for namespace in manifest.catalog.namespaces:
                     if namespace.name in names:
-                        await self._fill(folder, manifest, namespace, names[namespace.name], display)
+                        await self._fill(work, namespace, display)
+            for each in work.settings:
+                request = access_pb2.SetNamespaceAccessRequest(namespace=each)
+                await self._client.repeatable("SetNamespaceAccess", request)
             advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
-            await self.end(catalog=manifest.catalog)
+            await self.end(catalog=manifest.catalog, replace_users=work.users)
         except (HoldfastError, CommandError) as problem:
             is_refusal = isinstance(problem, HoldfastError) and problem.reason in _BEFORE_ANY_CHANGE
             # An earlier attempt to begin may have taken effect.
@@ -169,34 +202,27 @@ class _Steps:
         known = await self._client.patiently(lambda _: as_temporary(self._client.catalog()))
         self._map = wire.shard_map(known.map)
 
-    async def _fill(
-        self,
-        folder: Folder,
-        manifest: Manifest,
-        saved: placement_pb2.Namespace,
-        name: str,
-        display: ProgressDisplay,
-    ) -> None:
+    async def _fill(self, work: _Work, saved: placement_pb2.Namespace, display: ProgressDisplay) -> None:
         """Replaces a namespace by that of the backup. Its shards have the same ranges, so the keys fit."""
+        manifest, name = work.manifest, work.names[saved.name]
         found = pieces(manifest.images, saved.name)
         namespace = placement_pb2.Namespace()
         namespace.CopyFrom(saved)
         namespace.name = name
         await self.stage(namespace, [keys.start for keys, _ in found[1:]])
-        revision = max(time.time_ns() // 1000, *(image.revision + 1 for image in manifest.images))
+        revision = max(
+            time.time_ns() // 1000, *(image.revision + REVISIONS_AFTER_BACKUP for image in manifest.images)
+        )
         await self._count(name, revision)  # so that empty shards get the revision too
         total = sum(image.keys for image in manifest.images)
         writing: list[asyncio.Task[None]] = []
         try:
-            for keys, image in found:
-                assert image is not None, "a manifest has no gap"
-                for records in folder.read(image):
-                    part = _within(records, keys)
-                    writing.append(asyncio.create_task(self._write(name, part, image.stamp_ms, revision)))
-                    self.keys += len(part.places)
-                    display.show(self.keys, total, f"{self.keys} keys")
-                    if len(writing) >= WRITES_IN_FLIGHT:
-                        await writing.pop(0)
+            for records, stamp_ms in work.records(saved.name):
+                writing.append(asyncio.create_task(self._write(name, records, stamp_ms, revision)))
+                self._keys += len(records.places)
+                display.show(self._keys, total, f"{self._keys} keys")
+                if len(writing) >= WRITES_IN_FLIGHT:
+                    await writing.pop(0)
             await asyncio.gather(*writing)
         finally:
             for task in writing:

@@ -1,6 +1,7 @@
 """The files of backups, in a folder or in anything that fsspec reaches.
 
     PLACE/CLUSTER-TIME/shard-GROUP.gz    gzip of holdfast.v1.Records, each behind its length (u32 big endian)
+    PLACE/CLUSTER-TIME/shard-GROUP.enc   in place of it: the same, encrypted
     PLACE/CLUSTER-TIME/manifest.json     written last, and deleted first
 
 Invariant: a folder with a manifest is a complete backup. Retention deletes only files with these names.
@@ -9,33 +10,38 @@ Invariant: a folder with a manifest is a complete backup. Retention deletes only
 from __future__ import annotations
 
 import contextlib
+import errno
 import gzip
 import hashlib
 import os
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self, TypeVar
 
 import fsspec
+from fsspec.implementations.local import LocalFileSystem
+from fsspec.spec import AbstractBufferedFile
 from google.protobuf.message import DecodeError as WireError
 from holdfast.v1 import backup_pb2 as pb
 
-from holdfast_cli.backup.manifest import Image, Manifest, file_of
+from holdfast_cli.backup import place
+from holdfast_cli.backup.encryption import Key, NotAuthenticError
+from holdfast_cli.backup.manifest import Image, Manifest, Summary
 from holdfast_cli.commands import CommandError
 
 MANIFEST: Final = "manifest.json"
 MANIFEST_BYTES_MAX: Final = 64 << 20
 CHUNK_BYTES_MAX: Final = 2 << 20
 BLOCK_BYTES: Final = 8 << 20  # of an object store
-ABANDONED_MS: Final = 86_400_000
 _TIME: Final = "%Y%m%dT%H%M%S.%f"
 _FOLDER: Final = re.compile(r"(.+)-([0-9]{8}T[0-9]{6}\.[0-9]{3})Z")
 # They have no folders, and `makedirs` would create a misspelt bucket.
 _WITH_BUCKETS: Final = re.compile(r"(s3a?|gc?s|az|abfss?)://")
-_OURS: Final = re.compile(r"shard-[0-9]+\.gz|manifest\.json(\.new)?")
+_OURS: Final = re.compile(r"shard-[0-9]+\.(gz|enc)|manifest\.json(\.new)?")
+T = TypeVar("T")
 
 
 class DamagedBackupError(CommandError):
@@ -53,21 +59,32 @@ def _using(where: str) -> Iterator[None]:
         raise
     except Exception as problem:  # noqa: BLE001 - each store has errors of its own
         why = getattr(problem, "strerror", None) or f"{type(problem).__name__}: {problem}"
+        if getattr(problem, "errno", None) == errno.EROFS:
+            why += ". Under systemd, name the folder in the unit's ReadWritePaths"
         raise CommandError(f"cannot use {where}: {why}") from None
 
 
 class Folder:
-    """A backup, or the place that holds backups. Methods raise CommandError."""
+    """A backup, or the place that holds backups. Methods raise CommandError.
 
-    def __init__(self, url: str) -> None:
-        self._url = url.removesuffix(f"/{MANIFEST}").rstrip("/") or url
-        self.shown = re.sub(r"(://[^/:@]*):[^/]*@", r"\1@", self._url)  # without a password
-        if not url.strip():
-            raise CommandError("give a folder or a URL such as s3://bucket/backups")
+    Attributes:
+        key: of all that is written and read here, except summaries. None: no encryption.
+        named_cluster, named_ms: what its name says; empty and 0 if it is not that of a backup.
+    """
+
+    def __init__(self, url: str, key: Key | None = None) -> None:
+        place.check(url)
+        self.key = key
+        self.shown = url.removesuffix(f"/{MANIFEST}").rstrip("/") or url
         with _using(self.shown):
-            self._fs, self._path = fsspec.core.url_to_fs(self._url)
-        self._is_local = "file" in self._fs.protocol
+            self._fs, self._path = fsspec.core.url_to_fs(self.shown)
+        self._is_local = isinstance(self._fs, LocalFileSystem)
         self.name: str = self._path.rpartition("/")[2]
+        self.named_cluster, self.named_ms = "", 0
+        if match := _FOLDER.fullmatch(self.name):
+            with contextlib.suppress(ValueError):
+                when = datetime.strptime(match[2], _TIME).replace(tzinfo=UTC)
+                self.named_cluster, self.named_ms = match[1], round(1000 * when.timestamp())
 
     def _names(self) -> list[str]:
         with _using(self.shown):
@@ -77,87 +94,68 @@ class Folder:
     # ---- a place ----
 
     def new_backup(self, cluster_id: str, now_ms: int) -> Folder:
-        """The folder for a backup. Only its owner can read it."""
+        """The folder for a backup, which can be written and listed. Only its owner can read it."""
         when = datetime.fromtimestamp(now_ms / 1000, UTC).strftime(_TIME)[:-3]
-        found = Folder(f"{self._url}/{cluster_id}-{when}Z")
-        with _using(found.shown):
+        found = Folder(f"{self.shown}/{cluster_id}-{when}Z", self.key)
+        with _using(self.shown):
             if self._is_local:
                 Path(found._path).mkdir(mode=0o700, parents=True)
-            elif not _WITH_BUCKETS.match(self._url):
+            elif not _WITH_BUCKETS.match(self.shown):
                 self._fs.makedirs(found._path, exist_ok=True)
+            self._fs.pipe_file(f"{found._path}/{MANIFEST}.new", b"\n")
+        found._names()
         return found
 
     def backups(self) -> list[Folder]:
-        """This folder if it is a backup; otherwise those in it, oldest first, complete or not."""
+        """This folder if it is a backup; otherwise those in it, complete or not."""
         names = self._names()
         if any(map(_OURS.fullmatch, names)):
             return [self]
-        found = sorted((match[2], match[0]) for name in names if (match := _FOLDER.fullmatch(name)))
-        return [Folder(f"{self._url}/{name}") for _, name in found]
-
-    def newest(self) -> Folder:
-        """This backup, or the newest complete one in this place. It never takes one of some namespaces."""
-        found = self.backups()
-        if found == [self]:
-            return self
-        if len({_FOLDER.sub(r"\1", each.name) for each in found}) > 1:
-            raise CommandError(
-                f"{self.shown} has backups of several clusters: name one of `holdfast backup list`"
-            )
-        for each in reversed(found):
-            if each.is_complete() and not each.manifest().partial:
-                return each
-        raise CommandError(
-            f"{self.shown} has no complete backup of a whole cluster: see `holdfast backup list`"
-        )
-
-    def prune(self, latest: Folder, keep: int) -> list[str]:
-        """Keeps the newest backups that are like the latest one. Returns the names of those deleted.
-
-        Backups of another incarnation stay: after a disaster, those of the empty new cluster must not replace
-        them. Unfinished ones are deleted after a day.
-        """
-        own, deleted = latest.manifest(), []
-        abandoned = datetime.fromtimestamp((own.created_ms - ABANDONED_MS) / 1000, UTC).strftime(_TIME)
-        for each in reversed(self.backups()):
-            match = _FOLDER.fullmatch(each.name)
-            if match is None or match[1] != own.catalog.cluster_id or each.name >= latest.name:
-                continue
-            with contextlib.suppress(DamagedBackupError):
-                if each.is_complete():
-                    if _series(each.manifest()) != _series(own) or (keep := keep - 1) > 0:
-                        continue
-                elif match[2] > abandoned:
-                    continue
-                each.delete()
-                deleted.append(each.name)
-        return deleted
+        return [Folder(f"{self.shown}/{name}", self.key) for name in sorted(names) if _FOLDER.fullmatch(name)]
 
     # ---- a backup ----
 
     def is_complete(self) -> bool:
         return MANIFEST in self._names()
 
+    def summary(self) -> Summary:
+        """Needs no key."""
+        return self._decoded(Summary.decode)
+
     def manifest(self) -> Manifest:
+        needed = self.summary().key_id
+        if needed is None and self.key:  # whoever can write to the place could have made it
+            raise CommandError(f"{self.shown} is not encrypted: if you expect that, leave out --key-file")
+        if needed and not self.key:
+            raise CommandError(f"{self.shown} is encrypted: give the file with key {needed} in --key-file")
+        if self.key and needed != self.key.id:
+            raise CommandError(
+                f"{self.shown} is encrypted with key {needed}, but the key file has {self.key.id}"
+            )
+        return self._decoded(lambda data: Manifest.decode(data, self.key))
+
+    def _decoded(self, decode: Callable[[bytes], T]) -> T:
         if not self.is_complete():
             raise DamagedBackupError(
                 f"{self.shown} has no {MANIFEST}: it is unfinished, or was copied in part"
             )
         with _using(self.shown), self._fs.open(f"{self._path}/{MANIFEST}") as file:
-            try:
-                return Manifest.decode(file.read(MANIFEST_BYTES_MAX))
-            except ValueError as problem:
-                raise DamagedBackupError(f"{self.shown}/{MANIFEST} {problem}") from None
+            data = file.read(MANIFEST_BYTES_MAX)
+        try:
+            return decode(data)
+        except ValueError as problem:
+            raise DamagedBackupError(f"{self.shown}/{MANIFEST} {problem}") from None
 
     def finish(self, manifest: Manifest) -> None:
         """Makes the backup complete, and removes the images that it does not use."""
-        self._remove(set(self._names()) - {image.file for image in manifest.images})
-        path = f"{self._path}/{MANIFEST}"
+        with contextlib.suppress(CommandError):  # a store may forbid deleting
+            self._remove(set(self._names()) - {self._file(image.group) for image in manifest.images})
+        path, data = f"{self._path}/{MANIFEST}", manifest.encode(self.key)
         with _using(self.shown):
             if not self._is_local:
-                self._fs.pipe_file(path, manifest.encode())
+                self._fs.pipe_file(path, data)
                 return
-            Path(f"{path}.new").write_bytes(manifest.encode())
+            Path(f"{path}.new").write_bytes(data)
             for name in self._names():
                 _sync(f"{self._path}/{name}")
             Path(f"{path}.new").replace(path)
@@ -174,18 +172,24 @@ class Folder:
             for name in sorted(filter(_OURS.fullmatch, names)):  # the manifest first
                 self._fs.rm_file(f"{self._path}/{name}")
 
+    def _file(self, group: int) -> str:
+        return f"shard-{group:d}.{'enc' if self.key else 'gz'}"
+
     def writer(self, group: int) -> ImageWriter:
+        name = self._file(group)
         with _using(self.shown):
-            return ImageWriter(self._fs.open(f"{self._path}/{file_of(group)}", "wb", BLOCK_BYTES), self.shown)
+            return ImageWriter(self._fs.open(f"{self._path}/{name}", "wb", BLOCK_BYTES), self, name)
 
     def read(self, image: Image) -> Iterator[pb.Records]:
         """The keys of an image. Raises DamagedBackupError, at the latest after the last of them."""
-        where, keys = f"{self.shown}/{image.file}", 0
+        name = self._file(image.group)
+        where, keys = f"{self.shown}/{name}", 0
         with _using(where):
             try:
-                with self._fs.open(f"{self._path}/{image.file}", "rb", BLOCK_BYTES) as file:
-                    counted: Any = _Counted(file)
-                    with gzip.GzipFile(fileobj=counted, mode="rb") as source:
+                with self._fs.open(f"{self._path}/{name}", "rb", BLOCK_BYTES) as file:
+                    counted = _Counted(file)
+                    plain: Any = self.key.decrypting(counted.read, name.encode()) if self.key else counted
+                    with gzip.GzipFile(fileobj=plain, mode="rb") as source:
                         while head := source.read(4):
                             records = pb.Records.FromString(
                                 source.read(min(int.from_bytes(head), CHUNK_BYTES_MAX))
@@ -196,6 +200,8 @@ class Folder:
                 raise DamagedBackupError(f"{where} is missing") from None
             except (EOFError, gzip.BadGzipFile, zlib.error, WireError):
                 raise DamagedBackupError(f"{where} is cut or damaged") from None
+            except NotAuthenticError:
+                raise DamagedBackupError(f"{where} is cut, damaged or another shard's file") from None
         if (counted.size, counted.digest.hexdigest(), keys) != (image.size, image.sha256, image.keys):
             raise DamagedBackupError(f"{where} is damaged or of another backup: its checksum differs")
 
@@ -216,25 +222,47 @@ class _Counted:
 
 
 class ImageWriter(_Counted):
-    """Writes the file of one image. Methods raise CommandError."""
+    """Writes the file of one image. Use as a context manager. Methods raise CommandError."""
 
-    def __init__(self, file: Any, where: str) -> None:
+    def __init__(self, file: Any, folder: Folder, name: str) -> None:
         super().__init__(file)
-        self._where = where
+        self._where = folder.shown
         self._gzip = zlib.compressobj(1, wbits=16 + zlib.MAX_WBITS)
+        self._encryptor = folder.key.encryptor(name.encode()) if folder.key else None
 
     def add(self, records: pb.Records) -> None:
         data = records.SerializeToString()
+        self._write(self._gzip.compress(len(data).to_bytes(4) + data))
+
+    def _write(self, data: bytes, *, is_last: bool = False) -> None:
+        if self._encryptor is not None:
+            data = self._encryptor.update(data) + (self._encryptor.finalize() if is_last else b"")
         with _using(self._where):
-            self.file.write(self.count(self._gzip.compress(len(data).to_bytes(4) + data)))
+            self.file.write(self.count(data))
+            if is_last:
+                self.file.close()
 
-    def close(self) -> None:
-        with _using(self._where), contextlib.closing(self.file):
-            self.file.write(self.count(self._gzip.flush()))
+    def __enter__(self) -> Self:
+        return self
 
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if kind is None:
+                self._write(self._gzip.flush(), is_last=True)
+                return
+        except BaseException:
+            self._abandon()
+            raise
+        self._abandon()
 
-def _series(manifest: Manifest) -> tuple[int, list[str]]:
-    return manifest.catalog.incarnation or 1, manifest.namespaces if manifest.partial else []
+    def _abandon(self) -> None:
+        """Ends an upload without sending more. Its errors would only hide the first one."""
+        with contextlib.suppress(Exception):
+            if isinstance(self.file, AbstractBufferedFile):
+                self.file.closed = True
+                self.file.discard()
+            else:
+                self.file.close()
 
 
 def _sync(path: str | Path) -> None:

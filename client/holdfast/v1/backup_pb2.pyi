@@ -271,6 +271,41 @@ class ReadShardResponse(_message.Message):
 Global___ReadShardResponse: _TypeAlias = ReadShardResponse  # noqa: Y015
 
 @_typing.final
+class RecordBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTIAL_FIELD_NUMBER: _builtins.int
+    partial: _builtins.bool
+    """It has only some namespaces."""
+    def __init__(
+        self,
+        *,
+        partial: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partial", b"partial"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordBackupRequest: _TypeAlias = RecordBackupRequest  # noqa: Y015
+
+@_typing.final
+class RecordBackupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordBackupResponse: _TypeAlias = RecordBackupResponse  # noqa: Y015
+
+@_typing.final
 class BeginRestoreRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -434,12 +469,15 @@ class EndRestoreRequest(_message.Message):
     CATALOG_FIELD_NUMBER: _builtins.int
     ABORT_FIELD_NUMBER: _builtins.int
     EMPTIED_FIELD_NUMBER: _builtins.int
+    REPLACE_USERS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     abort: _builtins.bool
     """Ends it without a result. A cluster that was started with --restore keeps waiting."""
+    replace_users: _builtins.bool
+    """The catalog's users, roles and tokens replace those of a cluster that has served. Needs feature level 4."""
     @_builtins.property
     def catalog(self) -> Global___Catalog:
-        """Its planning and access replace the cluster's. Only used with Restore.whole_cluster."""
+        """Its planning and access replace the cluster's. Only used with Restore.whole_cluster or replace_users."""
 
     @_builtins.property
     def emptied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -452,10 +490,11 @@ class EndRestoreRequest(_message.Message):
         catalog: Global___Catalog | None = ...,
         abort: _builtins.bool = ...,
         emptied: _abc.Iterable[_builtins.str] | None = ...,
+        replace_users: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "catalog", b"catalog", "emptied", b"emptied", "id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "catalog", b"catalog", "emptied", b"emptied", "id", b"id", "replace_users", b"replace_users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -50,6 +50,11 @@ class BackupStub(object):
                 request_serializer=holdfast_dot_v1_dot_backup__pb2.ReadShardRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_backup__pb2.ReadShardResponse.FromString,
                 _registered_method=True)
+        self.RecordBackup = channel.unary_unary(
+                '/holdfast.v1.Backup/RecordBackup',
+                request_serializer=holdfast_dot_v1_dot_backup__pb2.RecordBackupRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_backup__pb2.RecordBackupResponse.FromString,
+                _registered_method=True)
         self.BeginRestore = channel.unary_unary(
                 '/holdfast.v1.Backup/BeginRestore',
                 request_serializer=holdfast_dot_v1_dot_backup__pb2.BeginRestoreRequest.SerializeToString,
@@ -85,6 +90,13 @@ class BackupServicer(object):
 
     def ReadShard(self, request, context):
         """All keys of a shard at one log index, which includes every write acknowledged before. Call a node with a replica.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordBackup(self, request, context):
+        """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -130,6 +142,11 @@ def add_BackupServicer_to_server(servicer, server):
                     servicer.ReadShard,
                     request_deserializer=holdfast_dot_v1_dot_backup__pb2.ReadShardRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_backup__pb2.ReadShardResponse.SerializeToString,
+            ),
+            'RecordBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordBackup,
+                    request_deserializer=holdfast_dot_v1_dot_backup__pb2.RecordBackupRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_backup__pb2.RecordBackupResponse.SerializeToString,
             ),
             'BeginRestore': grpc.unary_unary_rpc_method_handler(
                     servicer.BeginRestore,
@@ -207,6 +224,33 @@ class Backup(object):
             '/holdfast.v1.Backup/ReadShard',
             holdfast_dot_v1_dot_backup__pb2.ReadShardRequest.SerializeToString,
             holdfast_dot_v1_dot_backup__pb2.ReadShardResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Backup/RecordBackup',
+            holdfast_dot_v1_dot_backup__pb2.RecordBackupRequest.SerializeToString,
+            holdfast_dot_v1_dot_backup__pb2.RecordBackupResponse.FromString,
             options,
             channel_credentials,
             insecure,

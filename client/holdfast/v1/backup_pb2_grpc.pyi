@@ -37,6 +37,8 @@ class BackupStub:
     """Everything but the keys. Any node accepts it."""
     ReadShard: _grpc.UnaryStreamMultiCallable[_backup_pb2.ReadShardRequest, _backup_pb2.ReadShardResponse]
     """All keys of a shard at one log index, which includes every write acknowledged before. Call a node with a replica."""
+    RecordBackup: _grpc.UnaryUnaryMultiCallable[_backup_pb2.RecordBackupRequest, _backup_pb2.RecordBackupResponse]
+    """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node."""
     BeginRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.BeginRestoreRequest, _backup_pb2.BeginRestoreResponse]
     """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it."""
     StageNamespace: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]
@@ -55,6 +57,8 @@ class BackupAsyncStub(BackupStub):
     """Everything but the keys. Any node accepts it."""
     ReadShard: _aio.UnaryStreamMultiCallable[_backup_pb2.ReadShardRequest, _backup_pb2.ReadShardResponse]  # type: ignore[assignment]
     """All keys of a shard at one log index, which includes every write acknowledged before. Call a node with a replica."""
+    RecordBackup: _aio.UnaryUnaryMultiCallable[_backup_pb2.RecordBackupRequest, _backup_pb2.RecordBackupResponse]  # type: ignore[assignment]
+    """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node."""
     BeginRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.BeginRestoreRequest, _backup_pb2.BeginRestoreResponse]  # type: ignore[assignment]
     """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it."""
     StageNamespace: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]  # type: ignore[assignment]
@@ -82,6 +86,14 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_backup_pb2.ReadShardResponse], _abc.AsyncIterator[_backup_pb2.ReadShardResponse]]:
         """All keys of a shard at one log index, which includes every write acknowledged before. Call a node with a replica."""
+
+    @_abc_1.abstractmethod
+    def RecordBackup(
+        self,
+        request: _backup_pb2.RecordBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.RecordBackupResponse, _abc.Awaitable[_backup_pb2.RecordBackupResponse]]:
+        """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node."""
 
     @_abc_1.abstractmethod
     def BeginRestore(

@@ -145,8 +145,8 @@ class CatalogCalls:
             last: Rows = {RESTORE: b""}
             if restore.whole_cluster and request.abort:
                 last = t.AWAITING_RESTORE
-            elif restore.whole_cluster:
-                await self._restore_settings(leading, request.catalog)
+            elif restore.whole_cluster or (request.replace_users and not request.abort):
+                await self._restore_settings(leading, request.catalog, is_new=restore.whole_cluster)
                 last = {**last, ENABLED: b"1"} if request.catalog.access_enabled else last
             version = await self._writer.commit(leading, {**last, RESTORED: ended})
         await self._writer.sync.spread(version, SPREAD_S)
@@ -176,10 +176,11 @@ class CatalogCalls:
                 raise error(Reason.BUSY, f"nodes {ids(behind)} do not know the new shards of {names} yet")
             await asyncio.sleep(0.05)
 
-    async def _restore_settings(self, leading: Leading, catalog: pb.Catalog) -> None:
-        """Commits planning and users. They take effect for clients when the cluster opens."""
+    async def _restore_settings(self, leading: Leading, catalog: pb.Catalog, *, is_new: bool) -> None:
+        """Commits the users. A cluster that has served keeps the settings of its planner and namespaces."""
+        kinds = tuple(kind for kind in _SAVED if is_new or kind != t.NAMESPACE)
         change = Change(leading.state.access, (), leading.now_ms)
-        change.rows = {key: row for key, row in catalog.access.items() if key.startswith(_SAVED)}
+        change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
         try:
             for kind in _SAVED:
                 list(AccessTable(1, change.rows).each(kind))
@@ -187,13 +188,14 @@ class CatalogCalls:
             raise invalid("catalog.access", "is damaged") from None
         if catalog.access_enabled:  # until now, anybody could make a user
             others = leading.state.access.rows.keys() - change.rows.keys()
-            change.rows |= {key: b"" for key in sorted(others) if key.startswith(_SAVED)}
+            change.rows |= {key: b"" for key in sorted(others) if key.startswith(kinds)}
         change.check(by_token=False)
         if catalog.access_enabled:
             self._writer.check_nodes(need_tls=True)
-        paused = convert.policies(catalog.planning.paused, "catalog.planning")
-        planning = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
-        await self._writer.leader.propose(leading, planning, dry_run=False)
+        if is_new:
+            paused = convert.policies(catalog.planning.paused, "catalog.planning")
+            command = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
+            await self._writer.leader.propose(leading, command, dry_run=False)
         rows, size = {}, 0
         for key, row in change.rows.items():
             rows[key], size = row, size + len(key) + len(row)

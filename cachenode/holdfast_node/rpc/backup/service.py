@@ -14,6 +14,7 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
@@ -36,7 +37,10 @@ PROPOSAL_S = 10.0
 class BackupService:
     """Handlers of Backup."""
 
-    def __init__(self, context: NodeContext, core: NodeCore, writer: AccessWriter) -> None:
+    def __init__(
+        self, context: NodeContext, core: NodeCore, writer: AccessWriter, times: BackupTimes
+    ) -> None:
+        self._times = times
         self._context = context
         self._core = core
         self._catalog = CatalogCalls(context, writer)
@@ -44,7 +48,11 @@ class BackupService:
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
-        own: dict[str, Handler] = {"ReadShard": self._read_shard, "WriteRecords": self._write_records}
+        own: dict[str, Handler] = {
+            "ReadShard": self._read_shard,
+            "RecordBackup": self._record,
+            "WriteRecords": self._write_records,
+        }
         return methods_of(pb, "Backup", self._catalog.handlers() | own)
 
     def _shard(self, group: int) -> Shard:
@@ -88,6 +96,10 @@ class BackupService:
                 began = time.thread_time()
         finally:
             image.release()
+
+    async def _record(self, request: pb.RecordBackupRequest, _: Call) -> pb.RecordBackupResponse:
+        self._times.record(self._context.wall_ms() // 1000, is_partial=request.partial)
+        return pb.RecordBackupResponse()
 
     async def _write_records(self, request: pb.WriteRecordsRequest, _: Call) -> Any:
         shard = self._shard(request.group)

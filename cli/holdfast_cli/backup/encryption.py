@@ -1,0 +1,75 @@
+"""The key of encrypted backups, and their streams.
+
+The format is Cobblestone-256 (c2sp.org/chunked-encryption): AES-GCM in chunks, which detects changed and
+missing ones. Each stream has a context, so that it decrypts only in the role for which it was written.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from cryptography.cobblestone import Cobblestone256Decryptor, Cobblestone256Encryptor
+from cryptography.exceptions import InvalidTag
+
+from holdfast_cli.commands import CommandError
+
+_FILE_BYTES_MAX: Final = 1024
+_READ_BYTES: Final = 64 << 10
+
+
+class NotAuthenticError(Exception):
+    """A stream is cut or changed, or was written with another key or context."""
+
+
+class Key:
+    """A secret of 32 bytes. id: tells keys apart, and may be shown."""
+
+    def __init__(self, secret: bytes) -> None:
+        self._secret = secret
+        self.id = hashlib.sha256(b"holdfast backup key id" + secret).hexdigest()[:12]
+
+    @classmethod
+    def from_file(cls, path: str) -> Key:
+        """Raises CommandError, which never repeats the path: the key itself may have been given for it."""
+        advice = "--key-file takes a file with 64 hexadecimal digits, as `openssl rand -hex 32` prints them"
+        try:
+            with Path(path).open("rb") as file:
+                text = file.read(_FILE_BYTES_MAX).strip()
+        except OSError as problem:
+            raise CommandError(f"cannot read the key file: {problem.strerror}. {advice}") from None
+        if not re.fullmatch(rb"[0-9A-Fa-f]{64}", text):
+            raise CommandError(f"the key file has something else than a key: {advice}")
+        return cls(bytes.fromhex(text.decode()))
+
+    def encryptor(self, context: bytes) -> Cobblestone256Encryptor:
+        return Cobblestone256Encryptor(self._secret, b"holdfast backup " + context)
+
+    def decrypting(self, read: Callable[[int], bytes], context: bytes) -> Decrypted:
+        return Decrypted(read, Cobblestone256Decryptor(self._secret, b"holdfast backup " + context))
+
+
+class Decrypted:
+    """The plaintext of a stream, as a file."""
+
+    def __init__(self, read: Callable[[int], bytes], decryptor: Cobblestone256Decryptor) -> None:
+        self._read = read
+        self._decryptor = decryptor
+        self._plain = bytearray()
+        self._has_ended = False
+
+    def read(self, size: int) -> bytes:
+        """Returns less than `size` only at the true end. Raises NotAuthenticError."""
+        while len(self._plain) < size and not self._has_ended:
+            data = self._read(_READ_BYTES)
+            try:
+                self._plain += self._decryptor.update(data) if data else self._decryptor.finalize()
+            except InvalidTag:
+                raise NotAuthenticError from None
+            self._has_ended = not data
+        found = bytes(self._plain[:size])
+        del self._plain[:size]
+        return found

@@ -1,0 +1,191 @@
+"""The backups in a place: their order, which one is the newest, and which ones retention deletes.
+
+Invariants:
+- The clock of the machine that made a backup never decides alone which of two is later.
+- Where the choice would be a guess, `newest` says so, and `prune` keeps both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from holdfast_cli.backup.manifest import Summary
+from holdfast_cli.backup.store import DamagedBackupError, Folder
+from holdfast_cli.commands import CommandError
+from holdfast_cli.output import count_text
+
+ABANDONED_MS: Final = 86_400_000
+REPLICAS_DIFFER_MS: Final = 1000
+"""How far the clocks of a shard's replicas may be apart."""
+NEARLY_EMPTY: Final = 10
+"""A backup is nearly empty beside one that has over this many times its keys."""
+
+
+class Backup(NamedTuple):
+    """A folder with a manifest that can be read."""
+
+    folder: Folder
+    summary: Summary
+
+
+class Unusable(NamedTuple):
+    """Any other folder of a backup. state: unfinished, damaged or unreadable."""
+
+    folder: Folder
+    state: str
+    why: str
+
+
+class Choice(NamedTuple):
+    """doubt: why it may be the wrong one, with the candidates. warnings: what was passed over."""
+
+    folder: Folder
+    doubt: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+def survey(place: Folder) -> list[Backup | Unusable]:
+    """This backup, or all in this place, oldest first."""
+    return sorted(map(_read, place.backups()), key=_time)
+
+
+def _read(folder: Folder) -> Backup | Unusable:
+    try:
+        if not folder.is_complete():
+            return Unusable(folder, "unfinished", f"{folder.shown} is unfinished")
+        return Backup(folder, folder.summary())
+    except CommandError as problem:
+        state = "damaged" if isinstance(problem, DamagedBackupError) else "unreadable"
+        return Unusable(folder, state, problem.message)
+
+
+def _time(each: Backup | Unusable) -> tuple[int, int]:
+    if isinstance(each, Backup):
+        return each.summary.cluster_time_ms, each.summary.created_ms
+    return each.folder.named_ms, 0
+
+
+def _is_after(one: Summary, other: Summary) -> bool:
+    """Whether `one` is certainly the later of two backups of an incarnation.
+
+    The cluster's clock must say so, and also the shards' logs or, where they are equal, the other clock.
+    """
+    shared = one.log_indexes.keys() & other.log_indexes.keys()
+    leads = [one.log_indexes[group] - other.log_indexes[group] for group in shared]
+    if one.cluster_time_ms + REPLICAS_DIFFER_MS < other.cluster_time_ms or min(leads, default=0) < 0:
+        return False
+    return any(leads) or one.created_ms > other.created_ms
+
+
+def _dwarfs(one: Summary, other: Summary, namespaces: Collection[str] = ()) -> bool:
+    return one.keys_in(namespaces) > NEARLY_EMPTY * other.keys_in(namespaces)
+
+
+def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
+    """This backup, or the newest one of a whole cluster in this place. namespaces: those that are wanted."""
+    if place.backups() == [place]:
+        return Choice(place)
+    found = survey(place)
+    whole = [each for each in found if isinstance(each, Backup) and not each.summary.partial]
+    broken = [each for each in found if isinstance(each, Unusable) and each.state != "unfinished"]
+    if len({each.summary.cluster_id for each in found if isinstance(each, Backup)}) > 1:
+        raise CommandError(
+            f"{place.shown} has backups of several clusters: name one of `holdfast backup list`"
+        )
+    if not whole and not broken:
+        raise CommandError(
+            f"{place.shown} has no complete backup of a whole cluster: see `holdfast backup list`"
+        )
+    best = None
+    for each in whole:
+        best = best if best and _is_after(best.summary, each.summary) else each
+    if best is None or (broken and broken[-1].folder.named_ms >= min(_time(best))):
+        raise CommandError(f"the newest backup cannot be used: {broken[-1].why}")
+    warnings = [each.why for each in broken] + [
+        f"passing over {each.folder.shown}, which is later but "
+        + ("has only some namespaces" if isinstance(each, Backup) else "unfinished")
+        for each in found[found.index(best) + 1 :]
+        if each not in whole and each not in broken
+    ]
+    if ahead := [each for each in whole if each.summary.created_ms > best.summary.created_ms]:
+        warnings.append(f"a clock was wrong: {ahead[-1].folder.shown} is older than its name says")
+    doubt = _doubt_about(best, whole, place, namespaces)
+    if broken and not doubt and not best.summary.keys_in(namespaces):
+        doubt = _doubt(
+            place, "a newest backup that is empty, and others that cannot be read", [best], namespaces
+        )
+    return Choice(best.folder, doubt, tuple(warnings))
+
+
+def _doubt_about(best: Backup, whole: list[Backup], place: Folder, namespaces: Collection[str]) -> str:
+    incarnations = {each.summary.incarnation: each for each in whole}
+    if len(incarnations) > 1:
+        what = "backups from before and after the cluster was created again, restored or recovered"
+        return _doubt(place, what, list(incarnations.values()), namespaces)
+    own = best.summary
+    for other in reversed(whole):
+        if other is not best and not _is_after(own, other.summary):
+            what = "backups whose order is unknown, as their clocks and logs disagree"
+        elif _dwarfs(other.summary, own, namespaces):
+            what = "a newest backup that is empty or nearly so, and a full one before it"
+        elif other.summary.rights_enabled and not own.rights_enabled:
+            what = "a newest backup with rights off, and one with rights on before it"
+        else:
+            continue
+        return _doubt(place, what, [other, best], namespaces)
+    return ""
+
+
+def _doubt(place: Folder, what: str, candidates: list[Backup], namespaces: Collection[str]) -> str:
+    lines = (
+        f"\n  {folder.shown}: incarnation {summary.incarnation},"
+        f" {count_text(summary.keys_in(namespaces), 'key')}, {count_text(summary.users, 'user')},"
+        f" rights {'on' if summary.rights_enabled else 'off'}"
+        for folder, summary in candidates
+    )
+    return (
+        f"{place.shown} has {what}. Name one of these, or another of `holdfast backup list`:{''.join(lines)}"
+    )
+
+
+class Pruned(NamedTuple):
+    """deleted: names of folders. warnings: why others stay. failures: what the store has refused."""
+
+    deleted: list[str]
+    warnings: list[str]
+    failures: list[str]
+
+
+def prune(place: Folder, latest: Backup, keep: int) -> Pruned:
+    """Keeps the newest backups that are like the latest one. Unfinished ones are deleted after a day.
+
+    Backups of another incarnation stay, and so does the last full one before nearly empty ones: after a
+    disaster, the schedule must not replace what is needed to repair it.
+    """
+    own, found, done = latest.summary, survey(place)[::-1], Pruned([], [], [])
+    older = [
+        each
+        for each in found
+        if isinstance(each, Backup) and each.summary.series == own.series and _is_after(own, each.summary)
+    ]
+    full = next((each for each in older if _dwarfs(each.summary, own)), None)
+    if full is not None and full in older[keep - 1 :]:
+        done.warnings.append(
+            f"keeping {full.folder.shown}: it has {count_text(full.summary.keys_in(()), 'key')}, the new"
+            f" backup {own.keys_in(())}. Delete it yourself if that is intended"
+        )
+    surplus = [each.folder for each in older[keep - 1 :] if each is not full]
+    for each in found:
+        if isinstance(each, Unusable) and each.folder.named_cluster == own.cluster_id:
+            if each.state != "unfinished":
+                done.warnings.append(each.why)
+            elif each.folder.named_ms < min(_time(latest)) - ABANDONED_MS:
+                surplus.append(each.folder)
+    for folder in surplus:
+        try:
+            folder.delete()
+            done.deleted.append(folder.name)
+        except CommandError as problem:
+            done.failures.append(problem.message)
+    return done

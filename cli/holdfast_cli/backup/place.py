@@ -1,0 +1,61 @@
+"""Checks the name of a place before fsspec gets it, which takes nearly any text for a local folder.
+
+Invariant: no refusal repeats any part of the name, which may hold a secret. An accepted name may be printed.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from holdfast_cli.commands import CommandError
+
+_URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+_.-]+)://([^/]*)(.*)", re.DOTALL)
+_LOCAL: Final = ("file", "local")
+# There the text before an @ names an account or a container.
+_WITH_USER: Final = ("abfs", "abfss", "az", "ftp", "hdfs", "sftp", "smb", "ssh", "webhdfs")
+_PARAMETER: Final = re.compile(r"[?&;#].*=", re.DOTALL)
+_PASSWORD: Final = re.compile(r":.*@", re.DOTALL)
+# One letter before the colon is a drive of Windows.
+_MISSPELT: Final = re.compile(r"(?!file:/|[A-Za-z]:)[^/\\]*:|.*://|(s3a?|gc?s|az|abfss?);?//")
+_EXAMPLE: Final = "s3://bucket/backups"
+
+
+def check(place: str) -> None:
+    """Raises CommandError unless this is a folder, or the URL of one store without credentials."""
+    if problem := _problem(place):
+        raise CommandError(problem)
+
+
+def _problem(place: str) -> str:
+    url = _URL.fullmatch(place)
+    if not place.strip():
+        return f"give a folder or a URL such as {_EXAMPLE}"
+    if "::" in place:
+        return f"the place is a chain of URLs (::): give that of the store alone, such as {_EXAMPLE}"
+    if _PARAMETER.search(place) or (url and _has_credentials(*url.groups())):
+        return (
+            "the place has credentials or parameters, which other users and logs would see: give them in the"
+            " store's environment variables, such as AWS_SECRET_ACCESS_KEY"
+        )
+    if url is None and _MISSPELT.match(place):
+        return f"the place looks like a misspelt URL: write it as {_EXAMPLE}, or a folder as ./NAME"
+    return _url_problem(url[1], url[2]) if url else ""
+
+
+def _has_credentials(scheme: str, authority: str, path: str) -> bool:
+    if scheme in _LOCAL:
+        return False
+    is_user = "@" in authority and scheme not in _WITH_USER
+    is_no_port = re.search(r":\d*\D", authority)
+    return bool(is_user or is_no_port or "?" in authority + path or _PASSWORD.search(authority + path))
+
+
+def _url_problem(scheme: str, authority: str) -> str:
+    if scheme == "memory":
+        return "a backup in memory would end with this command: give a folder or the URL of a store"
+    if scheme in _LOCAL:
+        return "the URL of a folder has three slashes, as in file:///var/backups" if authority else ""
+    if not authority and scheme != "hdfs":  # its host may be in Hadoop's configuration
+        return f"the URL has no bucket or host after its two slashes: write it as {_EXAMPLE}"
+    return ""

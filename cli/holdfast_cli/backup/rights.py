@@ -1,0 +1,74 @@
+"""What a restore does with the users and the access settings of a backup.
+
+Invariant: keys that rights protected come into an open cluster, and users are left behind, only if asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from holdfast.errors import Reason, error
+from holdfast.v1 import access_pb2
+from holdfast.v1 import backup_pb2 as pb
+
+REPLACE_LEVEL: Final = 4
+"""The feature level from which all nodes know EndRestoreRequest.replace_users."""
+_SETTINGS: Final = "namespace/"
+
+
+def brings_users(
+    saved: pb.Catalog, known: pb.GetCatalogResponse, *, asked: bool | None, is_all: bool
+) -> bool:
+    """Whether the backup's users replace the cluster's. Raises HoldfastError if the operator must decide.
+
+    asked: --replace-users, --no-users, or neither. is_all: all namespaces are restored.
+    """
+    present = known.catalog
+    if asked is False or known.restore.whole_cluster:
+        return asked is not False
+    if asked:
+        if present.feature_level < REPLACE_LEVEL:
+            message = f"--replace-users needs feature level {REPLACE_LEVEL}: see `holdfast cluster upgrade`"
+            raise error(Reason.CONDITION_FAILED, message)
+        return True
+    # Within an incarnation, what differs was changed on purpose since the backup.
+    is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation or 1)
+    rows = (key for key in saved.access if not key.startswith(_SETTINGS))
+    if saved.access_enabled and not present.access_enabled:
+        problem = "the backup has rights on and this cluster has them off, so anyone could read its keys"
+    elif is_all and is_other and any(saved.access[key] != present.access.get(key) for key in rows):
+        problem = "the backup has users, roles or tokens that this cluster lacks"
+    else:
+        return False
+    raise error(
+        Reason.CONDITION_FAILED,
+        f"{problem}, and the nodes do not wait for a restore (--restore). Add --replace-users to put the"
+        " backup's users in place of the cluster's, or --no-users to restore only the keys",
+    )
+
+
+def namespace_settings(
+    saved: pb.Catalog, present: pb.Catalog, names: Mapping[str, str]
+) -> list[access_pb2.NamespaceAccess]:
+    """The access settings of the restored namespaces, under their new names. The stricter value counts."""
+    found = []
+    for name, new_name in names.items():
+        old = access_pb2.NamespaceAccess.FromString(saved.access.get(_SETTINGS + name, b""))
+        own = access_pb2.NamespaceAccess.FromString(present.access.get(_SETTINGS + new_name, b""))
+        if old.audit_writes or old.keep_authors or old.refuse_after_ms:
+            found.append(
+                access_pb2.NamespaceAccess(
+                    name=new_name,
+                    audit_writes=old.audit_writes or own.audit_writes,
+                    keep_authors=old.keep_authors or own.keep_authors,
+                    refuse_after_ms=min(filter(None, (old.refuse_after_ms, own.refuse_after_ms)), default=0),
+                )
+            )
+    return found
+
+
+def add_settings(catalog: pb.Catalog, settings: list[access_pb2.NamespaceAccess]) -> None:
+    """Puts the settings among the rows that replace those of the cluster."""
+    for each in settings:
+        catalog.access[_SETTINGS + each.name] = each.SerializeToString()
