@@ -39,7 +39,7 @@ async def create(options: Options, place: Folder, only: Sequence[str], load_perc
             with contextlib.suppress(CommandError):
                 folder.delete()
             raise
-        await client.record(pb.RecordBackupRequest(partial=bool(only)))
+        await client.record(pb.RecordBackupRequest(partial=manifest.partial))
     return folder
 
 
