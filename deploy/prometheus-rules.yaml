@@ -60,6 +60,20 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} meets a second cluster with the name of {{ $labels.cluster }}: clients may use either"
           action: "holdfast cluster health names its addresses. Stop the nodes of the cluster that you do not want."
+      - alert: HoldfastReplicaDiffers
+        # last_over_time: the node that has found it may restart.
+        expr: min by (cluster, shard, node) (last_over_time(holdfast_replica_differs_at_index[5m]))
+        labels: {severity: critical}
+        annotations:
+          summary: 'The replica of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} on node {{ $labels.node }} differs from the others at index {{ printf "%.0f" $value }}'
+          action: 'holdfast cluster health names its keys. Follow "A replica differs" in the maintenance guide.'
+      - alert: HoldfastReplicasNotCompared
+        expr: time() - max by (cluster, shard) (holdfast_replicas_compared_timestamp_seconds) > 6 * 3600
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "The replicas of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} have not been compared for hours"
+          action: "holdfast cluster check compares them now, or names the replica that does not answer."
       - alert: HoldfastLeaderChurn
         expr: max by (cluster, shard) (increase(holdfast_shard_leader_changes_total[10m])) > 5
         labels: {severity: warning}

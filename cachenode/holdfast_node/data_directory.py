@@ -9,6 +9,7 @@
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint
     backup.times     when the latest backups have finished; a hint
+    differences.json the replicas that this node has found to differ; a hint
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -48,6 +49,7 @@ METADATA = "cluster.news"
 CONFIGURED = "configured.json"
 ACCESS = "access.table"
 BACKUP_TIMES = "backup.times"
+DIFFERENCES = "differences.json"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
 _TEMPORARY = ".new"
@@ -236,6 +238,17 @@ class DataDirectory:
     def save_backup_times(self, times: bytes) -> None:
         """Not synced, as it is a hint. Raises OSError."""
         self._replace_hint(BACKUP_TIMES, times)
+
+    def saved_differences(self) -> bytes | None:
+        """What `save_differences` wrote last; None: nothing yet."""
+        try:
+            return (self.path / DIFFERENCES).read_bytes()
+        except FileNotFoundError:
+            return None
+
+    def save_differences(self, differences: bytes) -> None:
+        """Stores the results of comparisons. Not synced, as it is a hint. Raises OSError."""
+        self._replace_hint(DIFFERENCES, differences)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""

@@ -63,6 +63,7 @@ from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.devices_service import DevicesService
 from holdfast_node.rpc.handlers import Handlers
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
+from holdfast_node.rpc.placement.comparison import Comparison
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.rpc.watch_service import WatchService
@@ -366,12 +367,13 @@ class NodeParts:
         leader = LeaderCalls(context, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
+        placement = PlacementService(context, self._node, self._core, self._forwarder)
         for_devices = [*devices.methods(), *health_service.methods(self._health)]
         methods = [
             *for_devices,
             *self._cache.methods(),
             *WatchService(context, self._forwarder).methods(),
-            *PlacementService(context, self._node, self._core, self._forwarder).methods(),
+            *placement.methods(),
             *AccessService(context, access).methods(),
             *BackupService(context, self._core, access, self._node.backups).methods(),
             *reflection.methods(),
@@ -386,6 +388,16 @@ class NodeParts:
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
+        if interval_s := config.compare_interval_ms / 1000:
+            comparison = Comparison(
+                self._core,
+                self._node.nodes,
+                placement.replicas,
+                self._forwarder,
+                self._node.differences,
+                interval_s,
+            )
+            self._stack.push_async_callback(_cancelled, self._loop.create_task(comparison.run()))
 
     async def _open_peer_port(self) -> None:
         address = peer_address(self.config.address, self.config.peer_port)

@@ -26,6 +26,7 @@ from holdfast_node.config import Config
 from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.backup_times import BackupTimes
+from holdfast_node.monitoring.differences import Differences
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.network.certificates import NodeCertificates
@@ -70,6 +71,7 @@ class NodeStats:
         self._peers = peers
         self._core = core
         self._replica_facts = NapCache(self._facts_of)
+        self.differences = Differences(directory)
         self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
         self.closing = False
 
@@ -83,7 +85,7 @@ class NodeStats:
         ]
 
     def problems(self) -> Sequence[str]:
-        return self.other_cluster.problems()
+        return [*self.other_cluster.problems(), *self.differences.problems()]
 
     def _own(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
         config = self._config
@@ -227,10 +229,10 @@ class NodeStats:
             figures["audit_dropped_records"] = self._gate.audit.dropped
         return figures
 
-    def peers(self) -> Mapping[int, bool]:
-        return {
-            node: self._peers.is_connected(node) for node in self._core.addresses.peers_of(self._config.node)
-        }
+    def labelled_figures(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
+        for node in self._core.addresses.peers_of(self._config.node):
+            yield "peer_connected", (node,), float(self._peers.is_connected(node))
+        yield from self.differences.samples()
 
 
 def _is_catching_up(group: Group) -> bool:

@@ -107,6 +107,7 @@ class Config:
     initial_level: int
     connections_max: int
     tls: TlsConfig | None
+    compare_interval_ms: int
     restore: bool
     join_token: str = field(repr=False)
     open_metrics: bool
@@ -187,6 +188,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         zone=top["zone"] or own.zone,
         data_dir=Path(top["data_dir"]).expanduser(),
         init=top["init"] or top["restore"],
+        compare_interval_ms=top["compare_interval_ms"],
         restore=top["restore"],
         join_token=top["join_token"],
         **auth,

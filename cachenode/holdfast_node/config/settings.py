@@ -141,6 +141,16 @@ SETTINGS: tuple[Setting, ...] = (
         10_000_000,
     ),
     Setting(
+        "compare_interval_ms",
+        int,
+        60_000,
+        "Least time between two comparisons of the replicas of a group that this node leads. Large data is"
+        " compared less often. 0: never.",
+        0,
+        3_600_000,
+        unit="ms",
+    ),
+    Setting(
         "restore",
         bool,
         False,

@@ -105,6 +105,18 @@ METRICS: tuple[Described, ...] = (
         "Upper bound of the age of this replica's state. Absent if unknown.",
     ),
     Described("holdfast_shard_log_bytes", "gauge", ("shard",), "Bytes of the group's log held in memory."),
+    Described(
+        "holdfast_replicas_compared_timestamp_seconds",
+        "gauge",
+        ("shard",),
+        "When this node last compared all replicas of the group. 0: it leads the group, and has not yet.",
+    ),
+    Described(
+        "holdfast_replica_differs_at_index",
+        "gauge",
+        ("shard", "node"),
+        "The log index at which the replica on that node differed from the others. Absent once they agree.",
+    ),
     Described("holdfast_wal_sync_seconds", "histogram", (), "Duration of WAL syncs."),
     Described(
         "holdfast_wal_disk_full",
@@ -161,6 +173,7 @@ METRICS: tuple[Described, ...] = (
 )
 
 _BY_NAME = {described.name: described for described in METRICS}
+_LABELLED = ("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index")
 
 
 class Histogram:
@@ -257,8 +270,8 @@ class Facts(Protocol):
         """Values by name. Names are those of METRICS without "holdfast_"."""
         ...
 
-    def peers(self) -> Mapping[int, bool]:
-        """Other nodes, and whether they are connected."""
+    def labelled_figures(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
+        """(name, labels, value) of the metrics in _LABELLED."""
         ...
 
 
@@ -286,10 +299,10 @@ class Metrics(Collector):
         yield from self._shards()
         for name, value in self._facts.node_figures().items():
             yield _single(f"holdfast_{name}", value)
-        connected = _family("holdfast_peer_connected")
-        for node, is_connected in self._facts.peers().items():
-            connected.add_metric([str(node)], float(is_connected))
-        yield connected
+        families = {name: _family(f"holdfast_{name}") for name in _LABELLED}
+        for name, labels, value in self._facts.labelled_figures():
+            families[name].add_metric(list(map(str, labels)), value)
+        yield from families.values()
 
     def _counters(self) -> Iterator[Metric]:
         traffic = self._traffic

@@ -160,8 +160,8 @@ async def _running_plans(placement: PlacementClient) -> RunningPlans:
 def health(ctx: click.Context, options: Options) -> None:
     """Checks that all nodes are up and all shards have a leader.
 
-    The leader of each shard, and of the placement group, must also have a quorum. Exit code 1: there is a
-    problem.
+    The leader of each shard, and of the placement group, must also have a quorum. No node may have found
+    replicas that differ, or a second cluster of this name. Exit code 1: there is a problem.
     """
     overview = ask_placement(options, fetch_overview)
     found = list(find_problems(overview))

@@ -56,7 +56,7 @@ def comparison_problems(shard: Shard, comparison: Comparison) -> Iterable[str]:
         digests = ", ".join(f"node {node} {digest}" for node, digest in sorted(comparison.digests.items()))
         yield (
             f"the replicas of {group_name(shard)} differ at index {comparison.applied_index}: {digests}."
-            " This is a bug: keep the data directories of these nodes and report it"
+            ' Keep the data directories, and follow "A replica differs" in the maintenance guide'
         )
     elif comparison.state == "unknown":
         nodes = ",".join(map(str, sorted(comparison.digests))) or "none"

@@ -310,7 +310,10 @@ class ListReplicasRequest(_message.Message):
     DIGESTS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     DIGEST_AT_FIELD_NUMBER: _builtins.int
+    BACKGROUND_FIELD_NUMBER: _builtins.int
     digests: Global___ListReplicasRequest.Digests.ValueType
+    background: _builtins.bool
+    """With DIGESTS_INCLUDED: use at most a tenth of the node's time instead of half, and answer five times later."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Only replicas of these groups. Empty: all."""
@@ -328,10 +331,11 @@ class ListReplicasRequest(_message.Message):
         digests: Global___ListReplicasRequest.Digests.ValueType = ...,
         groups: _abc.Iterable[_builtins.int] | None = ...,
         digest_at: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        background: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest_at", b"digest_at", "digests", b"digests", "groups", b"groups"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["background", b"background", "digest_at", b"digest_at", "digests", b"digests", "groups", b"groups"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Computes digests of the replicas on this node, for comparisons such as `holdfast cluster check`.
+"""Computes digests of the replicas on this node, for `holdfast cluster check` and comparison.py.
 
 A digest covers all keys and values of a replica, so it takes 1 to 2 s of CPU for a million keys. It is
 computed on the event loop, one replica at a time, in short steps with pauses between them: reads, heartbeats
@@ -20,6 +20,9 @@ from holdfast_node.shard.shard import Shard
 
 STEP_S = 0.002
 """Time between two pauses. A pause is as long as the work before it, so half of the loop's time is free."""
+BACKGROUND_STEP_S = 0.0005
+BACKGROUND_PAUSE = 9
+"""If nobody waits for the digest: shorter steps, and pauses so many times as long as the work."""
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
 POLL_S = 1.0
@@ -31,7 +34,8 @@ POLLED_LAG_MAX = 1000
 class DigestComputer:
     """See the module docstring."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, background: bool = False) -> None:
+        self._step_s, self._pause = (BACKGROUND_STEP_S, BACKGROUND_PAUSE) if background else (STEP_S, 1)
         self._one_at_a_time = asyncio.Lock()
 
     async def compute(
@@ -44,8 +48,8 @@ class DigestComputer:
                 digest = ""
                 for digest in image.digest_steps():  # noqa: B007 -- the last one is the digest
                     took = time.perf_counter() - since
-                    if took >= STEP_S:
-                        await asyncio.sleep(took)
+                    if took >= self._step_s:
+                        await asyncio.sleep(took * self._pause)
                         if not is_wanted():
                             return ""
                         since = time.perf_counter()

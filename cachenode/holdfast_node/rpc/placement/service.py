@@ -64,6 +64,7 @@ class PlacementService:
         self._admin = PlacementAdmin(context, core, leader)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._digests = DigestComputer()
+        self._background_digests = DigestComputer(background=True)
         self._polled_digests = PolledDigests(self._digests)
 
     def methods(self) -> list[Method]:
@@ -138,6 +139,9 @@ class PlacementService:
         )
 
     async def list_replicas(self, request: pb.ListReplicasRequest, _: Call) -> pb.ListReplicasResponse:
+        return await self.replicas(request)
+
+    async def replicas(self, request: pb.ListReplicasRequest) -> pb.ListReplicasResponse:
         """The replicas on this node. Only digests take time; see digests.py."""
         groups = set(request.groups)
         shards = [
@@ -153,10 +157,11 @@ class PlacementService:
         running = [(message, shard) for message, shard in shards if not message.stopped_because]
         running_placement = [(message, own) for message, own in placement if not message.stopped_because]
         if request.digests == pb.ListReplicasRequest.DIGESTS_INCLUDED:
+            computer = self._background_digests if request.background else self._digests
             images = [(message, own.state.freeze()) for message, own in running_placement]
             for message, image in images:
-                set_digest(message, message.applied_index, await self._digests.compute(image))
-            await self._digests.add(running, request.digest_at)
+                set_digest(message, message.applied_index, await computer.compute(image))
+            await computer.add(running, request.digest_at)
         elif request.digests == pb.ListReplicasRequest.DIGESTS_UNSPECIFIED:
             self._polled_digests.add(
                 [

@@ -23,8 +23,8 @@ class Facts:
         zeros += ["other_cluster_nodes"]
         return {**dict.fromkeys(zeros, 0), "clock_offset_seconds": -0.25}
 
-    def peers(self) -> Mapping[int, bool]:
-        return {1: True, 3: False}
+    def labelled_figures(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
+        return [("peer_connected", (1,), 1), ("peer_connected", (3,), 0)]
 
 
 def samples(traffic: Traffic) -> dict[tuple[str, tuple[str, ...]], float]:
