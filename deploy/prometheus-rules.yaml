@@ -46,6 +46,14 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} has no leader: no writes, no linearizable reads"
           action: "holdfast cluster health; bring a majority of the shard's nodes back."
+      - alert: HoldfastPlacementWithoutMajority
+        # Every node reports it, so it also fires when all nodes of the group are down.
+        expr: max by (cluster) (holdfast_placement_quorum) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The placement group of cluster {{ $labels.cluster }} has no majority: no replica is replaced, no right is revoked"
+          action: "holdfast cluster health; start its nodes. If they are lost for good: holdfast recover plan."
       - alert: HoldfastShardTwoLeaders
         expr: sum by (cluster, shard) (holdfast_shard_leading) > 1
         for: 10s

@@ -27,7 +27,11 @@ FEATURES: Final = {
         "near caches follow watches",
         "device documents",
     ),
-    4: ("certificates can be revoked", "a restore can replace the users of a running cluster"),
+    4: (
+        "certificates can be revoked",
+        "a restore can replace the users of a running cluster",
+        "the placement group has five replicas if there are five nodes",
+    ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -36,6 +40,7 @@ ACCESS_LEVEL: Final = 2
 COLUMNS_LEVEL: Final = 3
 DEVICES_LEVEL: Final = 3
 PROBES_LEVEL: Final = 3
+FIVE_REPLICAS_LEVEL: Final = 4
 REVOCATION_LEVEL: Final = 4
 
 

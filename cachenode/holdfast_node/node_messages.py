@@ -166,12 +166,18 @@ class NodeMetadata(NamedTuple):
 
 
 class NamespaceMetadata(NamedTuple):
-    """A namespace and the policy of its shards. eviction: a number of cache.policy.Eviction."""
+    """A namespace and the policy of its shards.
+
+    eviction: a number of cache.policy.Eviction. replicas 0: it and the units are not known.
+    """
 
     name: str
     budget_bytes: int
     eviction: int
     strict_ttl: bool
+    replicas: int = 0
+    unit_parts: int = 0
+    unit_separator: bytes = b""
 
 
 class ClusterMetadata(NamedTuple):

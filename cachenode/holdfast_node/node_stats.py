@@ -24,7 +24,7 @@ from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_node.access.gate import Gate
 from holdfast_node.config import Config
 from holdfast_node.data_directory import DataDirectory
-from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
 from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.monitoring.differences import Differences
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
@@ -32,6 +32,7 @@ from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
+from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.figures import ShardFigures
@@ -167,19 +168,30 @@ class NodeStats:
                 *self._gate.warnings(),
                 *self.other_cluster.problems(),
             ),
+            knows_rights=self._gate.is_known.is_set(),
         )
 
     def _facts_of(self, number: int) -> ReplicaFacts | None:
         group = self._driver.groups[number]
         if self._has_ended(number):
             return None
-        return ReplicaFacts(number, group.has_quorum(), group.stopped, _is_catching_up(group))
+        is_placement = isinstance(self._core.local_replicas.replicas.get(number), PlacementReplica)
+        return ReplicaFacts(number, group.has_quorum(), group.stopped, _is_catching_up(group), is_placement)
 
     def _is_in_cluster(self) -> bool:
         """Whether it has received metadata and is connected to a majority of the placement group."""
-        core, placement = self._core, self._core.addresses.placement
-        here = [node for node in placement if node == core.node or self._peers.is_connected(node)]
-        return core.epoch > 0 and 2 * len(here) > len(placement)
+        return self._core.epoch > 0 and 2 * self._placement_connected() > len(self._core.addresses.placement)
+
+    def _placement_connected(self) -> int:
+        core = self._core
+        return sum(node == core.node or self._peers.is_connected(node) for node in core.addresses.placement)
+
+    def _placement_has_quorum(self) -> bool:
+        """A node without a replica knows it from the answers to its polls for the access table."""
+        core = self._core
+        if (group := self._driver.groups.get(core.addresses.placement_group)) is not None:
+            return group.has_quorum()
+        return self._gate.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
 
     async def caught_up(self) -> None:
         """Returns when every replica has applied the entries that were known to be committed at its start.
@@ -215,6 +227,10 @@ class NodeStats:
             "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
             "backup_timestamp_seconds": self.backups.whole,
             "backup_partial_timestamp_seconds": self.backups.partial,
+            "placement_leading": float(self._core.controller is not None and self._core.controller.leads),
+            "placement_quorum": float(self._placement_has_quorum()),
+            "placement_replicas": len(self._core.addresses.placement),
+            "placement_replicas_connected": self._placement_connected(),
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),

@@ -25,7 +25,7 @@ import click
 import holdfast
 from click.core import ParameterSource
 from holdfast._shared.network.settings import VARIABLES, Tls, token_from_environment
-from holdfast.errors import HoldfastError, PreviousNotKeptError
+from holdfast.errors import HoldfastError, PreviousNotKeptError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 
@@ -391,7 +391,7 @@ def run(
         return run_coroutine(work)  # type: ignore[no-any-return]
     except HoldfastError as problem:
         text = explain(problem)
-        if next_step and problem.outcome is Outcome.REFUSED:
+        if next_step and problem.outcome is Outcome.REFUSED and problem.reason is not Reason.NO_QUORUM:
             text += f"\nNext: {next_step}"
         raise CommandError(text, exit_code_of(problem), problem) from None
     except KeyboardInterrupt:

@@ -46,6 +46,21 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 29m
 
+  - name: no node hears the placement leader; in the other cluster only one node is cut off
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_placement_quorum{cluster="blue", instance="n1"}', values: "1x20 stale"}
+      - {series: 'holdfast_placement_quorum{cluster="blue", instance="n4"}', values: "1x20 0x20"}
+      - {series: 'holdfast_placement_quorum{cluster="green", instance="m1"}', values: "1x41"}
+      - {series: 'holdfast_placement_quorum{cluster="green", instance="m2"}', values: "1x20 0x20"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m30s
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 6m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastPlacementWithoutMajority", alertstate="firing", severity="critical", cluster="blue"}', value: 1}
+
   - name: all nodes of one cluster are down, and the other cluster is not
     interval: 15s
     input_series:

@@ -153,8 +153,11 @@ class Gate:
     def awaits_restore(self) -> bool:
         return self.restore is not None and bool(self.restore.whole_cluster)
 
-    def closed(self, namespace: str, *, for_backup: bool = False) -> HoldfastError | None:
-        """Why this node serves the namespace to nobody at present."""
+    def closed(self, namespace: str, caller: str = "", *, for_backup: bool = False) -> HoldfastError | None:
+        """Why this node does not serve the namespace at present, whatever the caller's rights.
+
+        The rights of the local administrator are in no table, so they need no confirmation.
+        """
         if self.awaits_restore:
             return error(Reason.STOPPED, "the cluster serves when `holdfast backup restore` has finished")
         if self.restore is not None and namespace in (
@@ -163,10 +166,11 @@ class Gate:
             return error(
                 Reason.STOPPED, f"namespace {namespace} serves when `holdfast backup restore` has finished"
             )
-        limit_ms = self.settings_of(namespace).refuse_after_ms
+        limit_ms = 0 if caller == LOCAL else self.settings_of(namespace).refuse_after_ms
         if limit_ms and self.enabled and 1000 * (time.monotonic() - self.heard_at) > limit_ms:
             message = (
-                f"this node cannot confirm the rights to {namespace}: it does not hear the placement leader"
+                f"this node cannot confirm the rights to {namespace}: it does not hear the placement leader."
+                " Until the placement group has a majority again, only admin.sock serves this namespace"
             )
             return error(Reason.NO_QUORUM, message)
         return None
@@ -174,9 +178,13 @@ class Gate:
     # ---- health ----
 
     @property
+    def hears_leader(self) -> bool:
+        return time.monotonic() - self.heard_at <= STALE_S
+
+    @property
     def is_stale(self) -> bool:
         """Whether a revocation may not have reached this node."""
-        return self.enabled and time.monotonic() - self.heard_at > STALE_S
+        return self.enabled and not self.hears_leader
 
     def warnings(self) -> list[str]:
         """What an operator should do something about."""

@@ -2,7 +2,7 @@
 
 - Alive: the process should be kept running. False only if a replica has stopped because of a defect.
 - Ready: the node serves all of its replicas. Each has a leader confirmed by a majority and has applied its
-  log.
+  log. Only the placement group may lack a majority, if the node has shards and knows the rights.
 
 A node without a quorum, or one that still loads its data, is alive but not ready; a restart would not help. A
 node without replicas is ready once its cluster has contacted it.
@@ -38,12 +38,14 @@ class ReplicaFacts(NamedTuple):
     Attributes:
         stopped: the reason why it has stopped; empty while it runs.
         catching_up: it still applies entries that its log held at the start or when it became leader.
+        is_placement: of the placement group, without which shards still serve.
     """
 
     group: int
     has_quorum: bool
     stopped: str
     catching_up: bool = False
+    is_placement: bool = False
 
     @property
     def serves(self) -> bool:
@@ -59,6 +61,7 @@ class NodeFacts(NamedTuple):
         in_cluster: the placement group has contacted this process, and a majority of its nodes is connected.
         disk_shortage: message about missing disk space; empty if there is enough.
         warnings: problems that do not prevent serving.
+        knows_rights: it has a copy of the access table. Without one it serves nobody.
     """
 
     replicas: tuple[ReplicaFacts, ...]
@@ -68,6 +71,7 @@ class NodeFacts(NamedTuple):
     in_cluster: bool = True
     disk_shortage: str = ""
     warnings: tuple[str, ...] = ()
+    knows_rights: bool = True
 
 
 class Health(NamedTuple):
@@ -94,6 +98,9 @@ def assess(facts: NodeFacts) -> Health:
         if replica.stopped:
             alive = ready = False
             problems.append(f"shard/{replica.group} has stopped: {replica.stopped}")
+        elif replica.is_placement and not replica.has_quorum:
+            ready &= facts.knows_rights and any(not other.is_placement for other in facts.replicas)
+            problems.append("the placement group has no leader confirmed by a majority")
         elif not replica.has_quorum:
             ready = False
             problems.append(f"shard/{replica.group} has no leader confirmed by a majority")

@@ -117,6 +117,20 @@ METRICS: tuple[Described, ...] = (
         ("shard", "node"),
         "The log index at which the replica on that node differed from the others. Absent once they agree.",
     ),
+    Described("holdfast_placement_leading", "gauge", (), "1 if this node leads the placement group."),
+    Described(
+        "holdfast_placement_quorum",
+        "gauge",
+        (),
+        "1 while this node hears a leader of the placement group that has a majority.",
+    ),
+    Described("holdfast_placement_replicas", "gauge", (), "Replicas of the placement group."),
+    Described(
+        "holdfast_placement_replicas_connected",
+        "gauge",
+        (),
+        "Those of them that are on this node or on a connected one.",
+    ),
     Described("holdfast_wal_sync_seconds", "histogram", (), "Duration of WAL syncs."),
     Described(
         "holdfast_wal_disk_full",

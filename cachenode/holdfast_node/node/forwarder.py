@@ -110,14 +110,14 @@ class Forwarder(Channels):
                 raise
             return await ask(refusal.leader, timeout_s=timeout_s)
 
-    async def lives(self, address: str) -> bool:
+    async def lives(self, address: str, timeout_s: float = HEALTH_TIMEOUT_S) -> bool:
         """Whether the node at this address answers a health check.
 
         Callers check this before they send a change that must not be sent twice. A suspended process could
         apply the change much later.
         """
         try:
-            await self.call(address, HEALTH, b"", HEALTH_TIMEOUT_S)
+            await self.call(address, HEALTH, b"", timeout_s)
         except grpc.aio.AioRpcError as failure:
             return failure.code() not in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
         return True

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 
-from holdfast_node.placement.cluster import Refusal, ShardRow, ids
+from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ShardRow, ids
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import cut_problem
 from holdfast_node.placement.nodes import unknown_node
@@ -201,10 +201,10 @@ class AdminPlanner:
             assert problem is not None, "a source without a problem exists"
             return problem
         load = self._loads.shards.get(group)
-        if load is not None and not load.has_quorum:
+        if (load is not None and not load.has_quorum) or self._loads.lacks_majority(row.replicas):
             return Refusal(
                 Reason.NO_QUORUM,
-                f"shard {group} has no majority of its replicas: start its nodes {ids(row.replicas)} first",
+                f"shard {group} has no majority of its nodes {ids(row.replicas)}. {START_OR_RECOVER}",
                 field,
             )
         return row

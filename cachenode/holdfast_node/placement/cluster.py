@@ -19,10 +19,14 @@ from holdfast_node.limits import BUDGET_BYTES_DEFAULT, MIB
 
 WEIGHT_USUAL = 100
 REPLICAS_USUAL = 3
+PLACEMENT_REPLICAS = 5
+"""Of the placement group, where there are nodes for them: everything else depends on it."""
 PLACEMENT_GROUP = 1
 """The first id of the placement group. Each move gives it a higher one."""
 PLACEMENT_NAMESPACE = ""
 """The namespace of the placement group's replicas. No other namespace can have this name."""
+START_OR_RECOVER = "Start the missing nodes; if they are lost for good, run `holdfast recover plan`"
+"""The advice for a group without a majority."""
 
 
 class Refusal(NamedTuple):
@@ -109,10 +113,6 @@ class Namespace(NamedTuple):
     def hashed_by(self) -> Units | None:
         """Its units if it is hashed, as map entries and replicas have them; else None."""
         return self.units if self.hashed else None
-
-
-PLACEMENT_SPACE = Namespace(PLACEMENT_NAMESPACE)
-"""The settings of the placement group: its number of replicas."""
 
 
 class ShardRow(NamedTuple):

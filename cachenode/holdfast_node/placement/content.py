@@ -21,10 +21,12 @@ from holdfast.units import Units
 
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.seal import Sealed
+from holdfast_node.feature_levels import FIVE_REPLICAS_LEVEL
 from holdfast_node.placement.cluster import (
     PLACEMENT_GROUP,
     PLACEMENT_NAMESPACE,
-    PLACEMENT_SPACE,
+    PLACEMENT_REPLICAS,
+    REPLICAS_USUAL,
     Namespace,
     Node,
     Planning,
@@ -132,7 +134,11 @@ class Content:
 
     def space_of(self, row: ShardRow) -> Namespace:
         """The namespace whose settings apply to the row."""
-        return PLACEMENT_SPACE if row.is_placement else self.namespaces[row.namespace]
+        if not row.is_placement:
+            return self.namespaces[row.namespace]
+        # An older placement leader would shrink it again.
+        replicas = PLACEMENT_REPLICAS if self.level >= FIVE_REPLICAS_LEVEL else REPLICAS_USUAL
+        return Namespace(PLACEMENT_NAMESPACE, replicas=replicas)
 
     def source(self, group: int) -> Source:
         """The shard as the source of a plan."""

@@ -416,9 +416,12 @@ class PlacementController:
             for node in state.members().values()
         )
         spaces = tuple(
-            NamespaceMetadata(space.name, space.budget_bytes, int(space.eviction), space.strict_ttl)
+            NamespaceMetadata(
+                space.name, space.budget_bytes, int(space.eviction), space.strict_ttl, space.replicas,
+                space.unit_parts, space.unit_separator,
+            )
             for space in state.namespaces.values()
-        )
+        )  # fmt: skip
         placement = state.placement
         return ClusterMetadata(
             self.map(), nodes, placement.replicas, spaces, placement.group, state.level, state.incarnation

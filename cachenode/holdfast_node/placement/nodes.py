@@ -14,7 +14,7 @@ from collections.abc import Collection
 from holdfast.errors import Reason
 
 from holdfast_node.config import NODES_MAX
-from holdfast_node.placement.cluster import WEIGHT_USUAL, Node, Refusal, ids
+from holdfast_node.placement.cluster import START_OR_RECOVER, WEIGHT_USUAL, Node, Refusal, ids
 from holdfast_node.placement.commands import AddNode, JoinNode, RemoveNode, SetNode
 from holdfast_node.placement.content import Answer, Content, Result
 
@@ -273,7 +273,12 @@ def removal_problem(content: Content, node: int, down: Collection[int] = ()) -> 
         else f"move them away first: `holdfast node drain {node}`"
     )
     if lost:
-        return _held(f"removing node {node} would break the majority of shards {ids(lost)}: {drain}")
+        dead = [group for group in lost if _breaks(content, content.shards[group].replicas, 0, down)]
+        return _held(
+            f"node {node} holds shards without a majority ({ids(dead)}). {START_OR_RECOVER}"
+            if dead
+            else f"removing node {node} would break the majority of shards {ids(lost)}: {drain}"
+        )
     if groups:
         return _held(f"node {node} holds replicas of {len(groups)} shards ({ids(groups)}): {drain}")
     if node in content.placement.replicas:

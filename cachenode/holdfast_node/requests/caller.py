@@ -111,11 +111,12 @@ class Caller:
     def cleared(self, namespace: str) -> Caller:
         """The same caller with a right to all keys, for a service that has made its own checks.
 
-        It is this node unless its name is recorded, so that the operations of many callers can share a batch.
+        It is this node unless its name matters, so that the operations of many callers can share a batch.
         """
         other = Caller(self._gate, self._credentials, self._proofs)
         settings = self._gate.settings_of(namespace)
-        other.claim = self.claim if settings.keep_authors or settings.audit_writes else Claim(NODE)
+        is_named = settings.keep_authors or settings.audit_writes or self.claim.name == LOCAL
+        other.claim = self.claim if is_named else Claim(NODE)
         other._is_cleared = True
         return other
 
@@ -166,7 +167,7 @@ class Caller:
             raise self.denied(
                 f"use namespace {namespace[:80]!r}", {"act": "use keys", "namespace": namespace[:80]}
             )
-        closed = self._gate.closed(namespace)
+        closed = self._gate.closed(namespace, self.claim.name)
         if closed is not None:
             raise closed
         return rights

@@ -14,6 +14,7 @@ from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import AccessTable
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
+from holdfast_node.placement.cluster import START_OR_RECOVER
 from holdfast_node.requests.caller import Caller, Credentials, NodeProofs
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
@@ -89,7 +90,7 @@ class NodeContext:
         except TimeoutError:
             message = "the cluster is new and waits for a majority of its first nodes: start them"
             if self.incarnation:
-                message = "this node waits for the rights from the placement group: start a majority of it"
+                message = f"this node waits for the rights from the placement group. {START_OR_RECOVER}"
             raise error(Reason.NO_QUORUM, message) from None
 
     def stamp_ms(self, shard: Shard) -> int:

@@ -575,11 +575,18 @@ class NamespaceMetadata(_message.Message):
     BUDGET_BYTES_FIELD_NUMBER: _builtins.int
     EVICTION_FIELD_NUMBER: _builtins.int
     STRICT_TTL_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    UNIT_PARTS_FIELD_NUMBER: _builtins.int
+    UNIT_SEPARATOR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
     """As in command.proto."""
     strict_ttl: _builtins.bool
+    replicas: _builtins.int
+    """These three as in holdfast.v1.Namespace. replicas 0: an older placement leader has sent none of them."""
+    unit_parts: _builtins.int
+    unit_separator: _builtins.bytes
     def __init__(
         self,
         *,
@@ -587,10 +594,13 @@ class NamespaceMetadata(_message.Message):
         budget_bytes: _builtins.int = ...,
         eviction: _builtins.int = ...,
         strict_ttl: _builtins.bool = ...,
+        replicas: _builtins.int = ...,
+        unit_parts: _builtins.int = ...,
+        unit_separator: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "name", b"name", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from holdfast.v1.placement_pb2 import MoveShardRequest
+
 from holdfast_chaos.cluster.admin import CALL_ERRORS
 from holdfast_chaos.nemesis.fault_context import FaultContext
 
@@ -120,9 +122,17 @@ async def _propose_reshape(fault: FaultContext) -> tuple[str, int]:
 
 
 async def move(fault: FaultContext, moved: Any) -> Move:
-    """Moves a replica of a group to a node that has none. Raises CALL_ERRORS."""
+    """Moves a replica of a group to a node that has none. Raises CALL_ERRORS.
+
+    A placement group that is on all five nodes moves to three of them, and the planner moves it back.
+    """
     held = sorted(replica.node for replica in moved.replicas)
     free = sorted({node.id for node in fault.cluster.nodes.values()} - set(held))
+    if not free:
+        three = tuple(fault.rng.sample(held, 3))
+        request = MoveShardRequest(group=moved.group, nodes=three)
+        plan = (await fault.cluster.admin.call("MoveShard", request)).plan
+        return Move(plan.id, moved.group, plan.targets[0].group, three)
     source, target = fault.rng.choice(held), fault.rng.choice(free)
     plan = await fault.cluster.admin.move(moved.group, source, target)
     return Move(plan.id, moved.group, plan.targets[0].group, (target, *(n for n in held if n != source)))

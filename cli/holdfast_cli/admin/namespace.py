@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from holdfast.keys import NAMESPACE
 
-from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, noun, verb
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES
@@ -88,8 +88,10 @@ def _with_defaults(namespace: Namespace) -> Namespace:
 
 
 def _namespaces(options: Options) -> list[Namespace]:
-    found = request(options, "ListNamespaces").namespaces
-    return sorted(map(_with_defaults, found), key=lambda namespace: namespace.name)
+    answer = request(options, "ListNamespaces")
+    if answer.warning and not options.is_json:
+        note(f"warning: this is one node's copy, because {answer.warning}")
+    return sorted(map(_with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
 
 
 def namespace_fields(namespace: Namespace) -> dict[str, Any]:

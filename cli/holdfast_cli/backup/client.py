@@ -17,6 +17,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast.v1.backup_pb2_grpc import BackupStub
+from holdfast.v1.placement_pb2 import ListReplicasRequest
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from holdfast_cli.commands import CommandError, note
@@ -34,6 +35,19 @@ class BackupClient(PlacementClient):
     """Use as an async context manager."""
 
     services = (PlacementStub, BackupStub, AccessStub)
+    _socket = ("", "")
+    """The address of the node whose admin.sock is the endpoint, and that endpoint."""
+
+    async def find_socket(self) -> None:
+        """Lets calls to that node take the socket: the local administrator has no certificate."""
+        endpoint = self._endpoints[0]
+        if self._endpoints == [endpoint] and endpoint.startswith("unix:") and not self._socket[0]:
+            request = ListReplicasRequest(digests=ListReplicasRequest.DIGESTS_OMITTED)
+            own = (await self.query("ListReplicas", request)).node
+            self._socket = next((node.address for node in await self.nodes() if node.id == own), ""), endpoint
+
+    def stub(self, address: str) -> Any:
+        return super().stub(self._socket[1] if address and address == self._socket[0] else address)
 
     async def catalog(self) -> pb.GetCatalogResponse:
         answer: pb.GetCatalogResponse = await self.query("GetCatalog", pb.GetCatalogRequest())

@@ -27,6 +27,9 @@ $ holdfast backup create /var/backups/holdfast --keep 14
 
 # Encrypted, to an object store; this one needs the package s3fs
 $ holdfast backup create s3://bucket/holdfast --key-file backup.secret
+
+# After the loss of a majority: all that this node still has
+$ holdfast backup create rescue --salvage --endpoints unix:/var/lib/holdfast/data/admin.sock
 """
 
 _RESTORE = """
@@ -96,6 +99,7 @@ def _warn(*warnings: str) -> None:
     "--load", "load_percent", type=click.IntRange(1, 100), default=20,
     help="Percent of its time that one node spends on it. Default: 20.",
 )  # fmt: skip
+@click.option("--salvage", is_flag=True, help="Also save shards without a majority, which may be stale.")
 @_key_option
 @cluster_options
 def create_backup(
@@ -104,17 +108,25 @@ def create_backup(
     only: tuple[str, ...],
     keep: int | None,
     load_percent: int,
+    salvage: bool,
     key_file: str | None,
 ) -> None:
     """Backs up keys, namespaces and users while the cluster serves.
 
     PLACE is a folder or a URL. The backup gets a new folder in it, whose name is printed. Each shard is saved
-    at one moment, and has every write that was acknowledged before the command started.
+    at one moment, and has every write that was acknowledged before the command started. It needs a
+    majority of each shard, but not of the placement group.
+
+    With --salvage, a shard without a majority is saved from its most advanced replica, or empty if none
+    answers. Warnings name these shards, and `restore` takes such a backup only by its own folder.
     """
+    if salvage and keep:
+        raise click.UsageError("--salvage excludes --keep: a salvaged backup must not replace whole ones")
     where = _folder(place, key_file)
-    folder = run(create.create(options, where, only, load_percent))
+    folder = run(create.create(options, where, only, load_percent, salvage=salvage))
     backup = inventory.Backup(folder, folder.summary())
-    found = _fields(backup)
+    found = _fields(backup) | {"warnings": folder.manifest().warnings}
+    _warn(*found["warnings"])
     if not options.is_json:
         note(f"saved and read back: {_summary(found)}")
         click.echo(folder.shown)
@@ -165,7 +177,8 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     _warn(*warnings, doubt)
     manifest = folder.manifest()
     create.verify(folder, manifest)
-    found = _fields(inventory.Backup(folder, manifest.summary(folder.key)))
+    found = _fields(inventory.Backup(folder, manifest.summary(folder.key))) | {"warnings": manifest.warnings}
+    _warn(*manifest.warnings)
     if options.is_json:
         print_json(found)
     else:
@@ -212,6 +225,7 @@ def restore_backup(
         _warn(*warnings)
         if doubt:
             raise CommandError(doubt)
+        _warn(*folder.manifest().warnings)
         users = replace_users if replace_users or no_users else None
         work = restore.restore(
             options, folder, names, other_cluster=other_cluster, users=users, dry_run=dry_run

@@ -10,29 +10,38 @@ import contextlib
 import time
 from collections.abc import Sequence
 
+import grpc
 import holdfast
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.protocol import wire
-from holdfast.errors import Reason, error
-from holdfast.shardmap import Shard
+from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
+from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
 
 from holdfast_cli.backup.client import BackupClient, as_temporary
 from holdfast_cli.backup.manifest import Image, Manifest, pieces
-from holdfast_cli.backup.store import Folder
+from holdfast_cli.backup.sources import Sources
+from holdfast_cli.backup.store import Folder, ImageWriter
 from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.output import range_text
 from holdfast_cli.placement.progress_display import ProgressDisplay
 
 
-async def create(options: Options, place: Folder, only: Sequence[str], load_percent: int) -> Folder:
-    """Returns the folder of the new backup. only: these namespaces; empty: all."""
+async def create(
+    options: Options, place: Folder, only: Sequence[str], load_percent: int, *, salvage: bool = False
+) -> Folder:
+    """Returns the folder of the new backup. only: these namespaces; empty: all. salvage: see `Sources`."""
     async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
-        first, created_ms = await client.patiently(lambda _: client.catalog()), time.time_ns() // 1_000_000
+        sources = Sources(client, salvage=salvage)
+        first, created_ms = await client.patiently(lambda _: sources.catalog()), time.time_ns() // 1_000_000
         folder = place.new_backup(first.catalog.cluster_id, created_ms)
         try:
             with ProgressDisplay("backup", is_quiet=True) as display:
-                catalog, images = await _Imaging(client, folder, first, only, load_percent, display).run()
-            manifest = Manifest(created_ms, holdfast.__version__, bool(only), catalog, images)
+                imaging = _Imaging(client, sources, folder, first, only, load_percent, display)
+                catalog, images = await imaging.run()
+            flaws = [imaging.flaws[image] for image in images if image in imaging.flaws]
+            partial, warnings = bool(only or flaws), (*sources.warnings, *flaws)
+            manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
             verify(folder, manifest)
             folder.finish(manifest)
         except BaseException:
@@ -52,10 +61,12 @@ def verify(folder: Folder, manifest: Manifest) -> None:
 
 class _Imaging:
     def __init__(
-        self, client: BackupClient, folder: Folder, first: pb.GetCatalogResponse, only: Sequence[str],
-        load_percent: int, display: ProgressDisplay,
+        self, client: BackupClient, sources: Sources, folder: Folder, first: pb.GetCatalogResponse,
+        only: Sequence[str], load_percent: int, display: ProgressDisplay,
     ) -> None:  # fmt: skip
+        self.flaws: dict[Image, str] = {}  # of salvaged images
         self._client = client
+        self._sources = sources
         self._folder = folder
         self._only = only
         self._load_percent = load_percent
@@ -65,21 +76,32 @@ class _Imaging:
         self._known = first
 
     async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
-        while await self._client.patiently(self._step):
-            pass
+        try:
+            while await self._client.patiently(self._step):
+                pass
+        except NoQuorumError as problem:
+            advice = "" if self._sources.salvage else "; --salvage saves what the remaining replicas have"
+            raise error(Reason.NO_QUORUM, problem.message + advice) from None
         catalog = self._known.catalog
+        if self.flaws and not any(image.log_index for image in self._images):
+            raise CommandError("nothing can be salvaged: no node that answers has data of these shards")
         used = {image for space in catalog.namespaces for _, image in pieces(self._images, space.name)}
         return catalog, tuple(image for image in self._images if image in used)
 
     async def _step(self, attempt: int) -> bool:
         """Takes one image. False: by a fresh catalog, none is missing."""
         if attempt or not self._missing:
-            self._adopt(await as_temporary(self._client.catalog()))
+            self._adopt(await as_temporary(self._sources.catalog()))
         if not self._missing:
             return False
         shard = self._missing.pop()
-        replicas = sorted(shard.replicas, key=lambda replica: replica.node == shard.leader)  # followers first
-        self._images.append(await self._image(shard, replicas[attempt % len(replicas)].address))
+        replica = self._sources.replica_of(shard)
+        try:
+            self._images.append(await self._image(shard, replica) if replica else self._no_image(shard))
+        except (grpc.aio.AioRpcError, TimeoutError, HoldfastError):
+            if replica:
+                self._sources.note_failure(replica.address)
+            raise
         return True
 
     def _adopt(self, known: pb.GetCatalogResponse) -> None:
@@ -105,8 +127,18 @@ class _Imaging:
         )
         self._known = known
 
-    async def _image(self, shard: Shard, address: str) -> Image:
-        request = pb.ReadShardRequest(group=shard.group, load_percent=self._load_percent)
+    def _no_image(self, shard: Shard) -> Image:
+        """An empty one, so that the other shards of the namespace can be restored."""
+        with self._folder.writer(shard.group) as writer:
+            pass
+        image = _described(shard, pb.ReadShardResponse(), writer)
+        nodes = ", ".join(str(replica.node) for replica in shard.replicas)
+        self.flaws[image] = f"{_named(shard)} is MISSING: none of nodes {nodes} could be read"
+        return image
+
+    async def _image(self, shard: Shard, replica: Replica) -> Image:
+        address, or_stale = replica.address, self._sources.salvage
+        request = pb.ReadShardRequest(group=shard.group, load_percent=self._load_percent, or_stale=or_stale)
         call, timeout_s = self._client.stub(address).ReadShard(request), self._client.timeout_s
         before, keys = sum(image.keys for image in self._images), 0
         total = sum(space.keys for space in self._known.catalog.namespaces)
@@ -121,7 +153,18 @@ class _Imaging:
             call.cancel()
         if head is EOF or keys != head.keys:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
-        return Image(
-            shard.namespace, shard.range.start, shard.range.end, shard.group, head.index, head.revision,
-            head.stamp_ms, keys, writer.size, writer.digest.hexdigest(),
-        )  # fmt: skip
+        image = _described(shard, head, writer)
+        if head.stale:
+            self.flaws[image] = f"{_named(shard)} may be STALE: node {replica.node} had no majority for it"
+        return image
+
+
+def _described(shard: Shard, head: pb.ReadShardResponse, writer: ImageWriter) -> Image:
+    return Image(
+        shard.namespace, shard.range.start, shard.range.end, shard.group, head.index, head.revision,
+        head.stamp_ms, head.keys, writer.size, writer.digest.hexdigest(),
+    )  # fmt: skip
+
+
+def _named(shard: Shard) -> str:
+    return f"shard {shard.group} ({shard.namespace}, {range_text(shard)})"

@@ -104,7 +104,7 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
         raise CommandError(f"the newest backup cannot be used: {broken[-1].why}")
     warnings = [each.why for each in broken] + [
         f"passing over {each.folder.shown}, which is later but "
-        + ("has only some namespaces" if isinstance(each, Backup) else "unfinished")
+        + ("has only some namespaces, or is salvaged" if isinstance(each, Backup) else "unfinished")
         for each in found[found.index(best) + 1 :]
         if each not in whole and each not in broken
     ]

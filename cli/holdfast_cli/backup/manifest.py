@@ -99,13 +99,19 @@ class Summary(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """See the module docstring. partial: it has only some namespaces of its cluster."""
+    """See the module docstring.
+
+    Attributes:
+        partial: it has only some namespaces of its cluster, or salvaged shards.
+        warnings: what no majority has confirmed, for people.
+    """
 
     created_ms: int
     version: str
     partial: bool
     catalog: pb.Catalog
     images: tuple[Image, ...]
+    warnings: tuple[str, ...] = ()
 
     @property
     def namespaces(self) -> list[str]:
@@ -162,7 +168,8 @@ class Manifest(NamedTuple):
     def _of(cls, document: dict[str, Any]) -> Manifest:
         images = (Image(**i | {k: bytes.fromhex(i[k]) for k in ("start", "end")}) for i in document["images"])
         catalog = json_format.ParseDict(document["catalog"], pb.Catalog(), ignore_unknown_fields=True)
-        return cls(document["created_ms"], document["version"], document["partial"], catalog, tuple(images))
+        found = cls(document["created_ms"], document["version"], document["partial"], catalog, tuple(images))
+        return found._replace(warnings=tuple(map(str, document.get("warnings", ()))))
 
 
 @contextlib.contextmanager

@@ -160,12 +160,17 @@ Global___Restore: _TypeAlias = Restore  # noqa: Y015
 class GetCatalogRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    OWN_COPY_FIELD_NUMBER: _builtins.int
+    own_copy: _builtins.bool
+    """The node answers from its own copies of map and rights, which may be outdated, and asks no placement leader."""
     def __init__(
         self,
+        *,
+        own_copy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["own_copy", b"own_copy"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -179,6 +184,9 @@ class GetCatalogResponse(_message.Message):
     MAP_FIELD_NUMBER: _builtins.int
     FIRST_GROUPS_FIELD_NUMBER: _builtins.int
     RESTORE_FIELD_NUMBER: _builtins.int
+    ACCESS_VERSION_FIELD_NUMBER: _builtins.int
+    access_version: _builtins.int
+    """With own_copy: the version of `access` and `restore`. 0: the node has none, and says that rights are on."""
     @_builtins.property
     def catalog(self) -> Global___Catalog: ...
     @_builtins.property
@@ -198,10 +206,11 @@ class GetCatalogResponse(_message.Message):
         map: _cache_pb2.ShardMap | None = ...,
         first_groups: _abc.Iterable[_builtins.int] | None = ...,
         restore: Global___Restore | None = ...,
+        access_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog", "map", b"map", "restore", b"restore"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog", "first_groups", b"first_groups", "map", b"map", "restore", b"restore"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "catalog", b"catalog", "first_groups", b"first_groups", "map", b"map", "restore", b"restore"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -213,18 +222,22 @@ class ReadShardRequest(_message.Message):
 
     GROUP_FIELD_NUMBER: _builtins.int
     LOAD_PERCENT_FIELD_NUMBER: _builtins.int
+    OR_STALE_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     load_percent: _builtins.int
     """The share of its time that the node may spend on it, 1..100. 0: 20."""
+    or_stale: _builtins.bool
+    """A replica without a majority sends what it has, instead of refusing."""
     def __init__(
         self,
         *,
         group: _builtins.int = ...,
         load_percent: _builtins.int = ...,
+        or_stale: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "load_percent", b"load_percent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "load_percent", b"load_percent", "or_stale", b"or_stale"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -240,10 +253,13 @@ class ReadShardResponse(_message.Message):
     STAMP_MS_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     revision: _builtins.int
     stamp_ms: _builtins.int
     keys: _builtins.int
+    stale: _builtins.bool
+    """Only in the first response: no majority has confirmed it, so acknowledged writes may be missing."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard:
         """Only in the first response: the shard, the log index, its revision and time then, and how many keys follow."""
@@ -261,10 +277,11 @@ class ReadShardResponse(_message.Message):
         stamp_ms: _builtins.int = ...,
         keys: _builtins.int = ...,
         records: Global___Records | None = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["records", b"records", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "keys", b"keys", "records", b"records", "revision", b"revision", "shard", b"shard", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "keys", b"keys", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

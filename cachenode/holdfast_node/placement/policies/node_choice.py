@@ -2,9 +2,9 @@
 
 Used for new namespaces and replaced replicas, and by the `spread` policy. That policy gives each shard the
 number of replicas that its namespace wants, and improves their nodes. So the placement group of a cluster
-that started with one or two nodes gets its three replicas as soon as there are nodes for them. It ends,
-because each move reduces the pairs of replicas that can fail together, or brings their number closer to the
-wanted one.
+that started with one or two nodes gets three replicas, then five, as soon as there are nodes for them. It
+ends, because each move reduces the pairs of replicas that can fail together, or brings their number closer to
+the wanted one.
 
 Invariant: a choice depends only on ids and figures, never on the order in which nodes joined or reported.
 """
@@ -144,6 +144,8 @@ def _better(
     count = replicas_wanted(namespace, len(present), len(able | set(present)))
     if count == len(present) and crowding(nodes, present) == least.of(count):
         return None, ""
+    if shard.row.is_placement and count > len(present) and not all(map(cluster.is_up, present)):
+        return None, ""  # the plan would wait for the node that is down, and `replace` would undo it
     takers = cluster.takers(shard)
     if count > len(present):
         return filled_up(nodes, present, takers, count, held), _count_why(shard, count)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from holdfast_node.placement.cluster import Policy, ids
+from holdfast_node.placement.cluster import REPLICAS_USUAL, START_OR_RECOVER, Policy, ids
 from holdfast_node.placement.plan import Kind, Phase
 from holdfast_node.placement.policies.node_choice import filled_up
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
@@ -73,9 +73,9 @@ def _move_away(
     waiting: list[str] = []
     for shard in hit:
         group = shard.row.group
-        if not shard.is_served:
+        if not shard.is_served or cluster.loads.lacks_majority(shard.row.replicas):
             cluster.explain_idle(
-                policy, f"{shard.name} cannot move without a majority of its replicas: start its nodes"
+                policy, f"{shard.name} cannot move without a majority of its replicas. {START_OR_RECOVER}"
             )
             continue
         if cluster.is_full(policy, shard):
@@ -83,6 +83,10 @@ def _move_away(
         stays = [node for node in shard.replicas if node not in leaving]
         takers = cluster.takers(shard)
         wanted = filled_up(cluster.content.nodes, stays, takers, len(shard.replicas), held)
+        if wanted is None and shard.row.is_placement and len(shard.replicas) > REPLICAS_USUAL:
+            # Too few nodes are left for five. Three that are up survive as many further failures.
+            able = [node for node in takers if node.id not in leaving]
+            wanted = filled_up(cluster.content.nodes, (), able, REPLICAS_USUAL, held)
         if wanted is None:
             waiting.append(shard.name)
             continue

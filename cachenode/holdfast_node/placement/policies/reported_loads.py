@@ -5,7 +5,7 @@ Never replicated.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 Key = bytes
@@ -71,6 +71,10 @@ class Loads(NamedTuple):
     def node(self, node: int) -> NodeLoad:
         """The load of a node; its state is unknown if it never reported."""
         return self.nodes.get(node, _UNREPORTED)
+
+    def lacks_majority(self, replicas: Sequence[int]) -> bool:
+        """Whether too many of these nodes are down. The last report of a dead leader cannot show that."""
+        return 2 * sum(bool(self.node(node).down_ms) for node in replicas) >= len(replicas)
 
 
 _UNREPORTED = NodeLoad(down_ms=None)

@@ -19,11 +19,14 @@ from holdfast.v1 import backup_pb2 as pb
 
 from holdfast_node.access import table as t
 from holdfast_node.access.changes import Change
+from holdfast_node.access.gate import LOCAL
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
+from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Refusal, ids
 from holdfast_node.placement.commands import SetPlanning
 from holdfast_node.placement.policies.node_choice import new_namespace
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
@@ -46,20 +49,54 @@ def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
     return restore
 
 
+async def formed_for(call: Call, context: NodeContext) -> None:
+    """As `NodeContext.formed`, but the local administrator can save a node that has lost its rights."""
+    if not (context.incarnation and call.caller.name == LOCAL):
+        await context.formed()
+
+
+def _saved_rows(table: AccessTable) -> dict[str, bytes]:
+    return {key: row for key, row in table.rows.items() if key.startswith(_SAVED)}
+
+
 class CatalogCalls:
     """Handlers of these methods."""
 
-    def __init__(self, context: NodeContext, writer: AccessWriter) -> None:
+    def __init__(self, context: NodeContext, core: NodeCore, writer: AccessWriter) -> None:
         self._context = context
+        self._core = core
         self._writer = writer
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers by method name."""
         acts: dict[str, Act] = {
-            "GetCatalog": self._get, "BeginRestore": self._begin, "StageNamespace": self._stage,
-            "EndRestore": self._end,
+            "BeginRestore": self._begin, "StageNamespace": self._stage, "EndRestore": self._end,
         }  # fmt: skip
-        return {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        handlers = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        return handlers | {"GetCatalog": self._catalog}
+
+    async def _catalog(self, request: pb.GetCatalogRequest, call: Call) -> Any:
+        if not request.own_copy:
+            return await self._writer.leader.at_leader("GetCatalog", self._get, request, call)
+        context, core = self._context, self._core
+        await formed_for(call, context)
+        shards, table = context.routing.live_map(), context.gate.table
+        catalog = pb.Catalog(
+            cluster_id=context.cluster_id,
+            incarnation=context.incarnation if context.feature_level else 0,
+            feature_level=context.feature_level,
+            namespaces=convert.known_namespaces(core.namespaces, shards),
+            planning=convert.planning_message(core.placement.state.planning) if core.placement else None,
+            access=_saved_rows(table),
+            access_enabled=table.enabled or not context.gate.is_known.is_set(),
+        )
+        return pb.GetCatalogResponse(
+            catalog=catalog,
+            map=map_message(shards),
+            first_groups=[shard.group for shard in shards.shards],  # any of them may be
+            restore=table.get(RESTORE),
+            access_version=table.version,
+        )
 
     async def _get(self, leading: Leading, _: Any) -> pb.GetCatalogResponse:
         state = leading.state
@@ -72,7 +109,7 @@ class CatalogCalls:
                 for name, space in sorted(state.namespaces.items())
             ],
             planning=convert.planning_message(state.planning),
-            access={key: row for key, row in state.access.rows.items() if key.startswith(_SAVED)},
+            access=_saved_rows(state.access),
             access_enabled=state.access.enabled,
         )
         return pb.GetCatalogResponse(

@@ -20,7 +20,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
-from holdfast_node.rpc.backup.catalog import CatalogCalls, own_restore
+from holdfast_node.rpc.backup.catalog import CatalogCalls, formed_for, own_restore
 from holdfast_node.rpc.callbacks import caught_up, result_of
 from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.rights import authorize
@@ -43,7 +43,7 @@ class BackupService:
         self._times = times
         self._context = context
         self._core = core
-        self._catalog = CatalogCalls(context, writer)
+        self._catalog = CatalogCalls(context, core, writer)
         self._readers = asyncio.Semaphore(READERS_MAX)
 
     def methods(self) -> list[Method]:
@@ -62,20 +62,22 @@ class BackupService:
         return shard
 
     async def _read_shard(self, request: pb.ReadShardRequest, call: Call) -> None:
-        await self._context.formed()
+        await formed_for(call, self._context)
         shard = self._shard(request.group)
         if self._readers.locked():
             raise error(Reason.BUSY, f"this node is sending {READERS_MAX} shards", retry_after_ms=1000)
         async with self._readers:
-            await caught_up(shard)
-            if closed := self._context.gate.closed(shard.entry.namespace, for_backup=True):
+            is_stale = request.or_stale and not shard.group.has_quorum()
+            if not is_stale:
+                await caught_up(shard)
+            if closed := self._context.gate.closed(shard.entry.namespace, call.caller.name, for_backup=True):
                 raise closed
             try:
-                await self._send_image(shard, request, call)
+                await self._send_image(shard, request, call, is_stale)
             except TimeoutError:
                 raise error(Reason.DEADLINE, f"the backup took no keys for {STALLED_S:g} s") from None
 
-    async def _send_image(self, shard: Shard, request: pb.ReadShardRequest, call: Call) -> None:
+    async def _send_image(self, shard: Shard, request: pb.ReadShardRequest, call: Call, stale: bool) -> None:
         rest = 100 / min(request.load_percent or LOAD_PERCENT_DEFAULT, 100) - 1
         image = shard.state.freeze()
         try:
@@ -85,6 +87,7 @@ class BackupService:
                 revision=image.revision,
                 stamp_ms=shard.time_ms(),
                 keys=image.key_count,
+                stale=stale,
             )
             await asyncio.wait_for(call.send(head), STALLED_S)
             began = time.thread_time()

@@ -9,14 +9,14 @@ import asyncio
 from typing import Any
 
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
-from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
+from holdfast.errors import NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import Refusal
+from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_problem, too_old
 from holdfast_node.placement.plan import Shape
@@ -61,7 +61,6 @@ class PlacementAdmin:
             "AddNode": self._add_node,
             "SetNode": self._set_node,
             "RemoveNode": self._remove_node,
-            "ListNamespaces": self._list_namespaces,
             "CreateNamespace": self._informed(self._create_namespace),
             "SetNamespace": self._set_namespace,
             "DeleteNamespace": self._delete_namespace,
@@ -69,7 +68,8 @@ class PlacementAdmin:
             "SetPlanning": self._set_planning,
             "ExplainPlanning": self._explain,
         }
-        return {name: self._leader.handler(name, act) for name, act in acts.items()}
+        handlers = {name: self._leader.handler(name, act) for name, act in acts.items()}
+        return handlers | {"ListNamespaces": self._list_namespaces}
 
     def _informed(self, act: Act) -> Act:
         """Waits briefly for the first reports of a new cluster or shard. Without them, nodes look dead."""
@@ -149,14 +149,9 @@ class PlacementAdmin:
                 nodes=[node_message(leading, number) for number in leading.state.nodes]
             )
 
-        try:
-            async with asyncio.timeout(LIST_TIMEOUT_S):  # for all attempts together
-                answer = await self._leader.at_leader("ListNodes", kept, request, call, waits=False)
-        except (HoldfastError, TimeoutError) as problem:
-            if call.is_forwarded and isinstance(problem, HoldfastError):
-                raise  # the first node asks another member
-            return {}
-        return {node.id: node for node in answer.nodes if node.weight or node.incarnation or node.expected}
+        answer = await self._leader.if_led("ListNodes", kept, request, call, within_s=LIST_TIMEOUT_S)
+        nodes = () if answer is None else answer.nodes
+        return {node.id: node for node in nodes if node.weight or node.incarnation or node.expected}
 
     async def _join(self, leading: Leading, request: Any) -> Any:
         self._check_join(leading.state, request)
@@ -221,7 +216,11 @@ class PlacementAdmin:
             tuple(request.drop_labels),
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
-        return pb.SetNodeResponse(node=self._node(leading, answer), explanation=answer.explanation)
+        state, explanation = leading.state, answer.explanation
+        held = state.groups_on(request.node) if request.draining else ()
+        if stuck := [group for group in held if leading.loads.lacks_majority(state.shards[group].replicas)]:
+            explanation += f". Shards {ids(stuck)} have no majority, and cannot move. {START_OR_RECOVER}"
+        return pb.SetNodeResponse(node=self._node(leading, answer), explanation=explanation)
 
     async def _remove_node(self, leading: Leading, request: Any) -> Any:
         down = [node for node in leading.state.nodes if leading.loads.node(node).down_ms]
@@ -241,15 +240,26 @@ class PlacementAdmin:
 
     # ---- namespaces ------------------------------------------------------------------------------------
 
-    async def _list_namespaces(self, leading: Leading, _: Any) -> Any:
-        state = leading.state
-        grants = leading.call.caller.grants("Placement/ListNamespaces")
+    async def _list_namespaces(self, request: Any, call: Call) -> Any:
+        """Locks and rate limits ask it whether their namespace evicts, so it needs no leader."""
+        grants = call.caller.grants("Placement/ListNamespaces")
+
+        async def stored(leading: Leading, _: Any) -> pb.ListNamespacesResponse:
+            state, answer = leading.state, pb.ListNamespacesResponse()
+            for name in filter(grants.sees, sorted(state.namespaces)):
+                may_count = grants.may_monitor or b"" in grants.to_keys(name).read
+                loads = leading.loads.shards if may_count else {}
+                answer.namespaces.append(
+                    placement_convert.namespace_message(state.namespaces[name], state.row(name), loads)
+                )
+            return answer
+
+        if (answer := await self._leader.if_led("ListNamespaces", stored, request, call)) is not None:
+            return answer
+        known = placement_convert.known_namespaces(self._core.namespaces, self._core.routing.map)
         return pb.ListNamespacesResponse(
-            namespaces=[
-                placement_convert.namespace_message(space, state.row(name), leading.loads.shards)
-                for name, space in sorted(state.namespaces.items())
-                if grants.may_monitor or grants.administers(name) or b"" in grants.to_keys(name).read
-            ]
+            namespaces=[space for space in known if grants.sees(space.name)],
+            warning=self._leader.why_no_leader(),
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:

@@ -11,7 +11,7 @@ from typing import Any
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.errors import HoldfastError, error
 from holdfast.keys import KeyRange
-from holdfast.shardmap import Replica
+from holdfast.shardmap import Replica, ShardMap
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1 import types_pb2
@@ -19,6 +19,7 @@ from holdfast.v1 import types_pb2
 from holdfast_node import limits
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import ConfigError, check_grpc_address
+from holdfast_node.node_messages import NamespaceMetadata
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
     PLANNING_BOUNDS,
@@ -227,6 +228,18 @@ def namespace_message(
         bytes=sum(load.bytes for load in known),
         uncounted_shards=len(shards) - len(known),
     )
+
+
+def known_namespaces(spaces: Mapping[str, NamespaceMetadata], shards: ShardMap) -> list[pb.Namespace]:
+    """The namespaces by one node's copy of the metadata, which has no sizes."""
+    found = []
+    for name, space in sorted(spaces.items()):
+        row = shards.overlapping(name, KeyRange(b"", b""))
+        message = pb.Namespace(**space._asdict(), shards=len(row), uncounted_shards=len(row))
+        if (units := shards.hashed_by(name)) is not None:
+            message.unit_parts, message.unit_separator, message.hashed = units
+        found.append(message)
+    return found
 
 
 # ---- planning ------------------------------------------------------------------------------------------

@@ -20,14 +20,14 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from holdfast._shared.any_node import call_any
-from holdfast._shared.retry import Policy
+from holdfast._shared.retry import Policy, may_pass
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.errors import DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Unknown
 
-from holdfast_node.node.forwarder import METHODS, Forwarder
+from holdfast_node.node.forwarder import HEALTH_TIMEOUT_S, METHODS, Forwarder
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.cluster import Refusal
+from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
 from holdfast_node.placement.commands import Command
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import PlacementController
@@ -98,17 +98,15 @@ class LeaderCalls:
             except HoldfastError as problem:
                 if call.is_forwarded or problem.reason is not Reason.NOT_LEADER:
                     raise
-        where = f"the placement group is on nodes {self._core.addresses.placement}"
-        if not self._addresses():
-            raise error(Reason.NO_QUORUM, f"no node is known that could answer; {where}")
         may_repeat, headers = name in _REPEATABLE, self._forwarder.forwarding(call.caller.vouched())
         own = self._context.address_of(self._core.node)
 
         async def send(address: str, _: float) -> Any:
             if address == own:
                 return await self._act(act, message, call)
-            if not await self._forwarder.lives(address):
-                raise error(Reason.STOPPED, f"the node at {address} does not answer; {where}")
+            # Silent nodes share one timeout, or a round would outlast the caller.
+            if not await self._forwarder.lives(address, HEALTH_TIMEOUT_S / max(1, len(self._unconnected()))):
+                raise error(Reason.STOPPED, f"the node at {address} does not answer")
             timeout_s = ATTEMPT_TIMEOUT_S if may_repeat else TIMEOUT_S
             return await self._forwarder.ask(
                 address, name, message, timeout_s, metadata=headers, is_write=name not in _READS
@@ -127,10 +125,28 @@ class LeaderCalls:
         try:
             return await call_any(self._addresses, send, policy, left_s, is_write=name not in _READS)
         except HoldfastError as failure:
-            if failure.reason is not Reason.NOT_LEADER:
-                raise
-            message = f"no leader is elected; {where}: start a majority of them"
-            raise error(Reason.NO_QUORUM, message, outcome=failure.outcome) from None
+            is_silence = may_pass(failure.reason) and failure.outcome is Outcome.REFUSED and not failure.field
+            if failure.reason is Reason.NOT_LEADER or (is_silence and not self._reaches_majority()):
+                raise error(Reason.NO_QUORUM, self.why_no_leader(), outcome=failure.outcome) from None
+            raise
+
+    async def if_led(self, name: str, act: Act, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
+        """As `at_leader`, for a read that this node can also answer by itself. None: it has to.
+
+        within_s: for all attempts, which then do not wait for an election.
+        """
+        if not (call.is_forwarded or within_s or self._reaches_majority()):
+            return None
+        try:
+            async with asyncio.timeout(within_s or min(ELECTION_S, 0.75 * (call.timeout_s or math.inf))):
+                return await self.at_leader(name, act, message, call, waits=not within_s)
+        except TimeoutError:
+            if call.is_forwarded:
+                raise self.not_leading() from None
+        except HoldfastError as problem:
+            if call.is_forwarded or not may_pass(problem.reason):
+                raise  # the first node asks another member
+        return None
 
     async def _act(self, act: Act, message: Any, call: Call) -> Any:
         leading = await self.confirmed(call)
@@ -166,7 +182,7 @@ class LeaderCalls:
         if leading is None or isinstance(result, NotLeader | Stopped):
             return None
         if isinstance(result, RaftError):
-            raise error(Reason.NO_QUORUM, f"the placement group: {result}")
+            raise error(Reason.NO_QUORUM, self.why_no_leader())
         return leading
 
     def _leader(self) -> int | None:
@@ -181,6 +197,27 @@ class LeaderCalls:
         leader = self._leader()
         address = self._context.address_of(leader) if leader else ""
         return error(Reason.NOT_LEADER, "this node does not lead the placement group", leader=address)
+
+    def _unconnected(self) -> list[int]:
+        context = self._context
+        members = sorted(self._core.addresses.placement)
+        return [node for node in members if node != context.node and not context.is_connected(node)]
+
+    def _reaches_majority(self) -> bool:
+        return 2 * len(self._unconnected()) < len(self._core.addresses.placement)
+
+    def why_no_leader(self) -> str:
+        """For a caller that the placement leader has not answered."""
+        members, missing = ids(sorted(self._core.addresses.placement)), self._unconnected()
+        if self._reaches_majority() or not missing:
+            return (
+                f"the placement group (nodes {members}) has no leader that a majority confirms: try again,"
+                " or see `holdfast cluster health`"
+            )
+        return (
+            f"the placement group has no majority: of its nodes {members}, node {self._context.node} cannot"
+            f" reach {ids(missing)}. {START_OR_RECOVER}"
+        )
 
     def _addresses(self) -> list[str]:
         """The last known leader, then the other members of the placement group."""

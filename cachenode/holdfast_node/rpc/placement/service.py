@@ -60,7 +60,7 @@ class PlacementService:
         self._cluster = cluster
         self._core = core
         self._forwarder = forwarder
-        leader = LeaderCalls(context, core, forwarder)
+        self._leader = leader = LeaderCalls(context, core, forwarder)
         self._admin = PlacementAdmin(context, core, leader)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._digests = DigestComputer()
@@ -134,9 +134,8 @@ class PlacementService:
                 seen = _node_message(views[number])
                 node.MergeFrom(seen)
         nodes = {**{number: _node_message(view) for number, view in views.items()}, **kept}
-        return pb.ListNodesResponse(
-            nodes=[nodes[number] for number in sorted(nodes)], warnings=self._context.gate.warnings()
-        )
+        warnings = [*self._context.gate.warnings(), *(() if kept else [self._leader.why_no_leader()])]
+        return pb.ListNodesResponse(nodes=[nodes[number] for number in sorted(nodes)], warnings=warnings)
 
     async def list_replicas(self, request: pb.ListReplicasRequest, _: Call) -> pb.ListReplicasResponse:
         return await self.replicas(request)

@@ -206,3 +206,13 @@ def test_a_watch_receives_every_change_and_the_end() -> None:
         return [health_pb2.HealthCheckResponse.FromString(data).status for data in heard]
 
     assert asyncio.run(main()) == [SERVICE_UNKNOWN, SERVING, NOT_SERVING, SERVICE_UNKNOWN]
+
+
+def test_a_node_whose_shards_serve_is_ready_without_the_placement_group() -> None:
+    """Unless it has no shards, or serves nobody because it lacks the rights."""
+    placement = ReplicaFacts(1, False, "", is_placement=True)
+    facts = GOOD._replace(replicas=(placement, *GOOD.replicas))
+
+    assert assess(facts) == (True, True, ("the placement group has no leader confirmed by a majority",))
+    assert not assess(facts._replace(knows_rights=False)).ready
+    assert not assess(facts._replace(replicas=(placement,))).ready

@@ -176,6 +176,7 @@ def test_a_removal_considers_nodes_that_are_down():
 
     assert "majority" not in removal_problem(state, 1).message
     assert "majority of shards 2, 3" in removal_problem(state, 1, down=[2]).message
+    assert "holdfast recover plan" in removal_problem(state, 1, down=[1, 2]).message, "no drain could work"
 
 
 def test_a_node_of_the_placement_group_cannot_be_removed():

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from holdfast_node.cache.seal import Seal
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Planning, Policy
+from holdfast_node.placement.admin_plans import AdminPlanner
+from holdfast_node.placement.cluster import START_OR_RECOVER, Planning, Policy
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Phase
 from holdfast_node.placement.policies.reported_loads import NodeLoad
@@ -93,8 +94,17 @@ def test_a_shard_without_a_majority_cannot_be_moved():
     world.shards[2] = world.shards[2]._replace(has_quorum=False)
 
     assert shard_proposals(world, Policy.REPLACE) == []
-    why = "replace: shard 2 cannot move without a majority of its replicas: start its nodes"
+    why = f"replace: shard 2 cannot move without a majority of its replicas. {START_OR_RECOVER}"
     assert why in idle(world, Policy.REPLACE)
+
+
+def test_the_last_report_of_a_dead_leader_starts_no_move():
+    """It had a majority then. The plan could never end, and would take the place of one that can."""
+    world = cluster(5, shards=1)
+    world.nodes[1] = world.nodes[2] = DOWN
+
+    assert shard_proposals(world, Policy.REPLACE) == []
+    assert "recover plan" in AdminPlanner(world.state, world.loads, world.now_ms).move_one(2, 1, 4).message
 
 
 def test_nothing_is_replaced_without_another_node():

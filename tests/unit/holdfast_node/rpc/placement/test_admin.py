@@ -370,8 +370,11 @@ def test_a_forwarded_call_is_not_forwarded_again() -> None:
 
 def test_an_unreachable_placement_group_is_reported() -> None:
     """The error names the nodes of the placement group."""
-    with pytest.raises(HoldfastError, match="placement group is on nodes"):
-        sent_on([])
+    peers = [Peer(1), Peer(2), Peer(3, error(Reason.NOT_LEADER, "m"))]
+    lost = tuple(peers[:2])
+
+    with pytest.raises(HoldfastError, match="no majority: of its nodes 1, 2, 3, node 9 cannot reach 1, 2"):
+        sent_on(peers, silent=lost, apart=lost)
 
 
 def test_a_command_after_the_seal_is_forwarded() -> None:

@@ -1,0 +1,105 @@
+"""Where a backup gets its catalog and its images, also while groups have no majority."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import grpc
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.shard_messages import map_message
+from holdfast.errors import NoQuorumError
+from holdfast.shardmap import Replica, Shard
+from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.placement_pb2 import Node
+
+from holdfast_cli.backup.client import BackupClient
+from holdfast_cli.placement.messages import is_placed
+
+
+class Sources:
+    """Of one backup. salvage: it also takes replicas that no majority confirms.
+
+    Attributes:
+        warnings: about the latest catalog.
+    """
+
+    def __init__(self, client: BackupClient, *, salvage: bool) -> None:
+        self.salvage = salvage
+        self.warnings: list[str] = []
+        self._client = client
+        self._no_leader: NoQuorumError | None = None
+        self._failed: dict[str, int] = {}  # by address: the number of its latest failure
+        self._applied: dict[tuple[int, int], int] = {}  # by group and node
+
+    async def catalog(self) -> pb.GetCatalogResponse:
+        """That of the placement leader, or else the newest copies that the nodes have."""
+        await self._client.find_socket()
+        if self.salvage:
+            replicas, _ = await self._client.replicas(await self._nodes())
+            self._applied = {(each.group, each.node): each.status.applied_index for each in replicas}
+        # Asking for the catalog would wait for an election each time; the list of nodes does not.
+        if self._no_leader is None or any(map(is_placed, await self._nodes())):
+            try:
+                known, self._no_leader, self.warnings = await self._client.catalog(), None, []
+            except NoQuorumError as problem:
+                self._no_leader = problem
+            else:
+                return known
+        if not (copies := await self._copies()):
+            raise self._no_leader
+        known = _newest(copies)
+        self.warnings = [f"map and rights are the nodes' own copies, because {self._no_leader.message}"]
+        if known.catalog.access_enabled and not known.catalog.access:
+            self.warnings.append("no node has a copy of the rights: a restore turns them on without any user")
+        if not all(space.replicas for space in known.catalog.namespaces):
+            self.warnings.append("the copies are of an older release, and lack --replicas and --unit")
+        return known
+
+    async def _nodes(self) -> list[Node]:
+        """Only connected ones: a new cluster may answer at the address of a lost node."""
+        nodes = await self._client.nodes()
+        for node in nodes:
+            if node.state != node.STATE_UP:
+                self.note_failure(node.address)
+        return [node for node in nodes if node.state == node.STATE_UP]
+
+    async def _copies(self) -> list[pb.GetCatalogResponse]:
+        """One node is not enough: it may have been down when a namespace was created."""
+        client, request, found = self._client, pb.GetCatalogRequest(own_copy=True), []
+
+        async def ask(address: str) -> None:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                found.append(await client.stub(address).GetCatalog(request, timeout=client.query_timeout_s))
+
+        await asyncio.gather(*(ask(node.address) for node in await self._nodes()))
+        return found
+
+    def replica_of(self, shard: Shard) -> Replica | None:
+        """The replica to read next. None: salvaging has found none that ever had data."""
+        if self.salvage:
+            best = max(shard.replicas, key=lambda each: self._applied.get((shard.group, each.node), 0))
+            return best if self._applied.get((shard.group, best.node)) else None
+        # Followers first, and those that have failed last.
+        return min(shard.replicas, key=lambda r: (self._failed.get(r.address, 0), r.node == shard.leader))
+
+    def note_failure(self, address: str) -> None:
+        self._failed[address] = max(self._failed.values(), default=0) + 1
+
+
+def _newest(copies: list[pb.GetCatalogResponse]) -> pb.GetCatalogResponse:
+    """The newest map, with the splits, merges and moves that any node has seen since; the newest rights."""
+    known = pb.GetCatalogResponse()
+    known.CopyFrom(max(copies, key=lambda copy: (copy.map.epoch, copy.catalog.HasField("planning"))))
+    shards = wire.shard_map(known.map)
+    for copy in copies:
+        if copy.map.epoch == shards.epoch:
+            shards = shards.overlaid(wire.shard_map(copy.map).shards)
+    known.map.CopyFrom(map_message(shards))
+    known.first_groups[:] = [shard.group for shard in shards.shards]
+    rights = max(copies, key=lambda copy: (copy.access_version, not copy.catalog.access_enabled))
+    known.catalog.access.clear()
+    known.catalog.access.update(rights.catalog.access)
+    known.catalog.access_enabled = rights.catalog.access_enabled
+    known.restore.CopyFrom(rights.restore)
+    return known
