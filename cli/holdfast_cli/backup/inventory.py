@@ -11,7 +11,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from holdfast_cli.backup.manifest import Summary
-from holdfast_cli.backup.store import DamagedBackupError, Folder
+from holdfast_cli.backup.store import DamagedBackupError, Folder, MissingError
 from holdfast_cli.commands import CommandError
 from holdfast_cli.output import count_text
 
@@ -47,14 +47,16 @@ class Choice(NamedTuple):
 
 def survey(place: Folder) -> list[Backup | Unusable]:
     """This backup, or all in this place, oldest first."""
-    return sorted(map(_read, place.backups()), key=_time)
+    return sorted(filter(None, map(_read, place.backups())), key=_time)
 
 
-def _read(folder: Folder) -> Backup | Unusable:
+def _read(folder: Folder) -> Backup | Unusable | None:
     try:
         if not folder.is_complete():
             return Unusable(folder, "unfinished", f"{folder.shown} is unfinished")
         return Backup(folder, folder.summary())
+    except MissingError:  # just deleted; a bucket with versions may list its name for long
+        return None
     except CommandError as problem:
         state = "damaged" if isinstance(problem, DamagedBackupError) else "unreadable"
         return Unusable(folder, state, problem.message)

@@ -51,12 +51,18 @@ class DamagedBackupError(CommandError):
         super().__init__(f"{what}. Copy the backup again, or use another one")
 
 
+class MissingError(CommandError):
+    """The store has no such folder or bucket."""
+
+
 @contextlib.contextmanager
 def _using(where: str) -> Iterator[None]:
     try:
         yield
     except CommandError:
         raise
+    except FileNotFoundError as problem:
+        raise MissingError(f"cannot use {where}: not found ({problem.strerror or problem})") from None
     except Exception as problem:  # noqa: BLE001 - each store has errors of its own
         why = getattr(problem, "strerror", None) or f"{type(problem).__name__}: {problem}"
         if getattr(problem, "errno", None) == errno.EROFS:

@@ -82,6 +82,15 @@ def test_a_damaged_backup_stops_the_choice_only_if_it_is_the_newest(tmp_path):
     assert write(tmp_path, 3).name == newest(tmp_path).folder.name
 
 
+def test_a_name_without_files_is_no_backup(tmp_path):
+    """A bucket with versions may go on listing the name of a deleted backup."""
+    only = write(tmp_path, 1)
+    (tmp_path / "prod-20990101T000000.000Z").symlink_to("deleted")
+
+    assert newest(tmp_path)[1:] == ("", ())
+    assert [each.folder.name for each in inventory.survey(Folder(str(tmp_path)))] == [only.name]
+
+
 def test_retention_goes_on_after_a_backup_that_cannot_be_deleted(tmp_path):
     """One locked backup must not let the place grow."""
     first, stuck, latest = (write(tmp_path, day) for day in (1, 2, 3))
