@@ -8,6 +8,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import cmp_to_key
 from typing import Final, NamedTuple
 
 from holdfast_cli.backup.manifest import Summary
@@ -47,7 +48,7 @@ class Choice(NamedTuple):
 
 def survey(place: Folder) -> list[Backup | Unusable]:
     """This backup, or all in this place, oldest first."""
-    return sorted(filter(None, map(_read, place.backups())), key=_time)
+    return sorted(filter(None, map(_read, place.backups())), key=cmp_to_key(_compare))
 
 
 def _read(folder: Folder) -> Backup | Unusable | None:
@@ -62,6 +63,17 @@ def _read(folder: Folder) -> Backup | Unusable | None:
         return Unusable(folder, state, problem.message)
 
 
+def _compare(one: Backup | Unusable, other: Backup | Unusable) -> int:
+    order = 0
+    if (
+        isinstance(one, Backup)
+        and isinstance(other, Backup)
+        and one.summary.incarnation == other.summary.incarnation
+    ):
+        order = _is_after(one.summary, other.summary) - _is_after(other.summary, one.summary)
+    return order or (_time(one) > _time(other)) - (_time(one) < _time(other))
+
+
 def _time(each: Backup | Unusable) -> tuple[int, int]:
     if isinstance(each, Backup):
         return each.summary.cluster_time_ms, each.summary.created_ms
@@ -71,13 +83,16 @@ def _time(each: Backup | Unusable) -> tuple[int, int]:
 def _is_after(one: Summary, other: Summary) -> bool:
     """Whether `one` is certainly the later of two backups of an incarnation.
 
-    The cluster's clock must say so, and also the shards' logs or, where they are equal, the other clock.
+    The shards' logs and one clock must say so or, where the logs are equal, both clocks. The machine's clock
+    may be wrong, and that of an idle shard is behind after a restart.
     """
     shared = one.log_indexes.keys() & other.log_indexes.keys()
     leads = [one.log_indexes[group] - other.log_indexes[group] for group in shared]
-    if one.cluster_time_ms + REPLICAS_DIFFER_MS < other.cluster_time_ms or min(leads, default=0) < 0:
-        return False
-    return any(leads) or one.created_ms > other.created_ms
+    clocks = (
+        one.cluster_time_ms + REPLICAS_DIFFER_MS >= other.cluster_time_ms,
+        one.created_ms > other.created_ms,
+    )
+    return min(leads, default=0) >= 0 and any(leads) + sum(clocks) >= 2
 
 
 def _dwarfs(one: Summary, other: Summary, namespaces: Collection[str] = ()) -> bool:
@@ -99,9 +114,7 @@ def newest(place: Folder, namespaces: Collection[str] = ()) -> Choice:
         raise CommandError(
             f"{place.shown} has no complete backup of a whole cluster: see `holdfast backup list`"
         )
-    best = None
-    for each in whole:
-        best = best if best and _is_after(best.summary, each.summary) else each
+    best = whole[-1] if whole else None
     if best is None or (broken and broken[-1].folder.named_ms >= min(_time(best))):
         raise CommandError(f"the newest backup cannot be used: {broken[-1].why}")
     warnings = [each.why for each in broken] + [

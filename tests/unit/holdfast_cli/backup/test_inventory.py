@@ -56,6 +56,15 @@ def test_the_clock_of_the_machine_does_not_decide_the_order(tmp_path, clocks):
     assert prune(tmp_path, made[2], 2).deleted == [made[0].name]
 
 
+def test_neither_does_the_clock_of_the_shards(tmp_path):
+    """That of an idle shard goes back to its last write when its nodes restart."""
+    first, second = write(tmp_path, 2, clock=2, index=4), write(tmp_path, 1, clock=3, index=5)
+
+    choice = newest(tmp_path)
+    assert (choice.folder.name, choice.doubt, choice.warnings) == (second.name, "", ())
+    assert prune(tmp_path, second, 1).deleted == [first.name]
+
+
 def test_a_clock_that_is_ahead_does_not_delete_a_backup_under_way(tmp_path):
     """A day must have passed by the cluster's clock too."""
     place = Folder(str(tmp_path))
