@@ -5,6 +5,7 @@
                      the format, which is the stored feature level + 1
     members.json     the incarnation of each other node, as first met
     access.table     this node's copy of users, roles and tokens
+    recovery         the latest recovery in which this node took part, or by which it was given up
     admin.sock       with TLS: whoever connects to it is an administrator
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint
@@ -50,6 +51,7 @@ CONFIGURED = "configured.json"
 ACCESS = "access.table"
 BACKUP_TIMES = "backup.times"
 DIFFERENCES = "differences.json"
+RECOVERY = "recovery"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
 _TEMPORARY = ".new"
@@ -249,6 +251,18 @@ class DataDirectory:
     def save_differences(self, differences: bytes) -> None:
         """Stores the results of comparisons. Not synced, as it is a hint. Raises OSError."""
         self._replace_hint(DIFFERENCES, differences)
+
+    def saved_recovery(self) -> bytes:
+        """What `save_recovery` wrote last; empty: nothing yet."""
+        try:
+            return (self.path / RECOVERY).read_bytes()
+        except FileNotFoundError:
+            return b""
+
+    def save_recovery(self, attempt: bytes, level: int) -> None:
+        """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
+        self._update(format=FORMAT + max(level, self.stored_level))
+        _replace_durably(self.path / RECOVERY, attempt)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""

@@ -42,6 +42,7 @@ DEVICES_LEVEL: Final = 3
 PROBES_LEVEL: Final = 3
 FIVE_REPLICAS_LEVEL: Final = 4
 REVOCATION_LEVEL: Final = 4
+RECOVERY_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

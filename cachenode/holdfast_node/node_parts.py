@@ -54,6 +54,7 @@ from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_stats import NodeStats
+from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.caller import NodeProofs
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -66,6 +67,7 @@ from holdfast_node.rpc.placement.access_service import AccessService, AccessWrit
 from holdfast_node.rpc.placement.comparison import Comparison
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.service import PlacementService
+from holdfast_node.rpc.recovery_service import RecoveryService
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
@@ -131,8 +133,11 @@ class NodeParts:
             figures=self._figures,
             levels=directory,
         )
-        self._follow_moves(moves)
         self._open_gate()
+        self._survivor = Survivor(
+            self._core, self._gate, directory, config, lost_changed=self.peers_changed, switch=self._switch
+        )
+        self._follow_moves(moves)
         self._node = NodeStats(
             config, installed_version(), self._driver, self._transport, self._core, tls, self._gate, directory
         )
@@ -272,10 +277,17 @@ class NodeParts:
         """Ends this process if the cluster has given ids that it does not know: its data is outdated."""
         outdated_copy.check(self._core.placement, node, lambda: self._end_outdated(node, address))
 
-    def met_other_cluster(self, address: str, boot: int) -> None:
-        """Ends this process if it could only found a second cluster. A node that may have data reports it."""
+    def recovered_without(self, node: int) -> int:
+        recovery = self._survivor.latest()
+        return recovery.incarnation if node in recovery.lost else 0
+
+    def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
+        """Ends this process if it would found a second cluster or was given up. Otherwise reports it."""
         if self._directory.is_blank:
             self.displaced = self.displaced or ClusterExistsError(address, self._directory)
+            self._stopping.set()
+        elif recovered_as > max(self._directory.cluster_incarnation, self._survivor.latest().incarnation):
+            self.displaced = self.displaced or self._survivor.give_up(recovered_as)
             self._stopping.set()
         else:
             self._node.other_cluster.met(address, boot)
@@ -285,7 +297,9 @@ class NodeParts:
         self._stopping.set()
 
     def peers_changed(self) -> None:
-        self._transport.set_peers(self._core.addresses.peer_addresses())
+        addresses, recovery = self._core.addresses.peer_addresses(), self._survivor.latest()
+        self._transport.set_peers({node: at for node, at in addresses.items() if node not in recovery.lost})
+        self._transport.former_peers = set(recovery.lost_addresses)
 
     async def open_replicas(self) -> None:
         """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
@@ -299,6 +313,7 @@ class NodeParts:
                 )
             for _ in self._core.opening():
                 await asyncio.sleep(0)  # keep answering probes
+            self._survivor.resume()
             return
         self._core.create_initial_replicas()
         job = wal.begin_sync()
@@ -339,6 +354,12 @@ class NodeParts:
         except OSError as problem:  # not needed: the next start asks the cluster
             log.warning("node.news_not_kept: %s", problem)
 
+    def _switch(self, incarnation: int) -> None:
+        """Serves under the incarnation of a recovery. Clients connect again, and so learn of it."""
+        self._directory.record_cluster(self._core.level, incarnation)
+        self._context.set_cluster(self._core.level, incarnation)
+        self._cache.say_goodbye()
+
     # ---- ports ------------------------------------------------------------------------
 
     async def meet_peers(self) -> None:
@@ -368,6 +389,7 @@ class NodeParts:
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
         placement = PlacementService(context, self._node, self._core, self._forwarder)
+        recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         for_devices = [*devices.methods(), *health_service.methods(self._health)]
         methods = [
             *for_devices,
@@ -376,10 +398,11 @@ class NodeParts:
             *placement.methods(),
             *AccessService(context, access).methods(),
             *BackupService(context, self._core, access, self._node.backups).methods(),
+            *recovery.methods(),
             *reflection.methods(),
         ]
         handlers = Handlers(context, config, methods), Handlers(context, config, for_devices)
-        for part in (devices, *handlers, self._server):
+        for part in (devices, recovery, *handlers, self._server):
             self._stack.push_async_callback(part.close)
         self._server.open(*handlers, partial(self._cache.stream, is_direct=True))
         if config.direct:

@@ -21,7 +21,7 @@ from holdfast._shared.distribution import conflict
 
 from holdfast_cli import completion, context, failures
 from holdfast_cli.access import auth, history, role, token, user
-from holdfast_cli.admin import cluster, namespace, node, op, plan, shard
+from holdfast_cli.admin import cluster, namespace, node, op, plan, recover, shard
 from holdfast_cli.backup import command as backup
 from holdfast_cli.bench import command as bench
 from holdfast_cli.certs import command as certs
@@ -67,6 +67,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "op": (op, "Lists, follows and cancels plans (splits, merges, moves)."),
     "plan": (plan, "Controls the planner, which changes shards automatically."),
     "put": (keys, "Writes a key."),
+    "recover": (recover, "Revives a cluster that has lost a majority for good."),
     "role": (role, "Manages roles and their rights."),
     "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
     "scan": (scan, "Lists keys in order, with their values."),

@@ -14,7 +14,7 @@ import grpc
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 from holdfast import Reason
-from holdfast.v1 import access_pb2, backup_pb2, placement_pb2
+from holdfast.v1 import access_pb2, backup_pb2, placement_pb2, recovery_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
 
@@ -231,6 +231,7 @@ TO_MONITOR = {
     "ExplainPlanning",
     "GetUpgrade",
     "ListHotKeys",
+    "GetRecoveryPlan",
 }
 FURTHER = {
     "observer": TO_MONITOR,
@@ -249,7 +250,9 @@ def first_answer(channel, path, data, options):
 def test_all_other_methods_and_pages(cluster, caller):
     """Each method of the protos, so also one that is added later. Health and reflection need any user."""
     services = [
-        s for m in (placement_pb2, access_pb2, backup_pb2) for s in m.DESCRIPTOR.services_by_name.values()
+        s
+        for m in (placement_pb2, access_pb2, backup_pb2, recovery_pb2)
+        for s in m.DESCRIPTOR.services_by_name.values()
     ]
     calls = dict.fromkeys(("/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"), b"")
     calls["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"] = b"\x3a\x00"

@@ -4,6 +4,7 @@
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
     restored         the id of the last restore that has ended, and how
+    recovered        holdfast_node.v1.RecoveryAttempt: the nodes that recoveries have given up
 
 The placement group replicates the table, and every node has a copy. A table is immutable, and a row is
 decoded only when it is needed. changes.py decides which changes are allowed.
@@ -19,7 +20,7 @@ from typing import Any, Final, NamedTuple
 from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
 
-ENABLED, RESTORE, RESTORED = "enabled", "restore", "restored"
+ENABLED, RESTORE, RESTORED, RECOVERED = "enabled", "restore", "restored", "recovered"
 USER, ROLE, TOKEN, NAMESPACE = "user/", "role/", "token/", "namespace/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
 ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR

@@ -1,4 +1,4 @@
-"""Stores the keys of a backup in a shard that serves no client yet. Needs feature level 2.
+"""Stores keys in a shard that serves no client yet: those of a backup (feature level 2), or of a survivor.
 
 All keys get one new revision, above any that a client has seen, and the history starts after it. So an old
 compare-and-set fails, and an old watch point is answered COMPACTED.
@@ -6,11 +6,16 @@ compare-and-set fails, and an old watch point is answered COMPACTED.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+
 from holdfast_node.cache.encoding.commands import RestoredKeys
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import INT64_MAX
+
+STEP_KEYS = 2048
 
 
 def apply(space: Keyspace, keys: RestoredKeys) -> None:
@@ -27,3 +32,16 @@ def apply(space: Keyspace, keys: RestoredKeys) -> None:
         space.buckets.set(
             place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:]
         )
+
+
+def copy_steps(old: Keyspace, new: Keyspace, start: bytes, end: bytes, revision: int) -> Iterator[None]:
+    """Fills an empty keyspace with the keys of [start, end). `old` must not change meanwhile.
+
+    The clock continues, so keys expire when they would have.
+    """
+    new.stamp_ms, new.level = old.stamp_ms, old.level
+    new.revision = new.history.oldest_revision = revision
+    packed, items = revision.to_bytes(8, "little"), old.buckets.items(start, end)
+    while some := list(islice(items, STEP_KEYS)):
+        new.buckets.append([key for key, _ in some], [record[:1] + packed + record[9:] for _, record in some])
+        yield

@@ -25,7 +25,7 @@ Source: Schneider, "Implementing fault-tolerant services using the state machine
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple, cast
 
 from holdfast.errors import Reason
@@ -437,6 +437,15 @@ class State:
             [state._space for state in states], [state._sessions for state in states], groups, policy
         )
         return whole
+
+    def recovered(self, start: bytes, end: bytes, revision: int) -> tuple[State, Iterator[None]]:
+        """The initial state of a group that a recovery makes from this one, and the steps that fill it.
+
+        Its keys of [start, end) have `revision`, and it has no history. A repeated write is still recognised.
+        """
+        part = State(self.policy)
+        part._sessions = self._sessions.shared_copy()
+        return part, restore.copy_steps(self._space, part._space, start, end, revision)
 
     def free(self, count: int) -> bool:
         """Drops about `count` keys, events or records of a state that is no longer used. True: some are left.

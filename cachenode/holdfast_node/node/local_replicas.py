@@ -1,12 +1,13 @@
 """The replicas on this node: creates, opens, copies and removes them.
 
-A replica appears here in one of four ways:
+A replica appears here in one of five ways:
 - `create`: empty, with its cluster or namespace.
 - `_start`: from sealed sources on this node, in the call that applies the deciding Seal (splits, merges, and
   moves to nodes that hold the source).
 - `copy`: from other nodes. The copy follows the source up to its Seal and then becomes a replica.
+- `create_from`: with a state that a recovery has made.
 - `opening`: from the WAL, after a restart.
-The first three write a creation record. It holds the replica's descriptor (node_messages.ReplicaDescriptor).
+The first four write a creation record. It holds the replica's descriptor (node_messages.ReplicaDescriptor).
 
 Invariants:
 - A replica made from sources here depends on their files until it has a snapshot of its own. After a restart
@@ -46,6 +47,9 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.snapshot_adapter import BuilderAdapter
 
 logger = logging.getLogger(__name__)
+
+FIRST_POSITION = (2, 1)
+"""Index and term of the snapshot from which `create_from` starts. An empty group starts before it."""
 
 
 class ReplicaOwner(Protocol):
@@ -165,15 +169,22 @@ class LocalReplicas:
             if entry.group not in self.replicas and not self._driver.retired(entry.group):
                 self._open(entry.group, self._descriptor(entry.group), None)
             return
+        self.create_from(entry, None)
+
+    def create_from(self, entry: MapEntry, state: ReplicaState | None) -> int:
+        """Creates a replica without sources, and returns the LSN of its creation record.
+
+        state: None: empty. Otherwise its snapshot at FIRST_POSITION must be on disk.
+        """
         members = tuple(replica.node for replica in entry.replicas)
-        descriptor = ReplicaDescriptor(
-            entry.namespace, entry.range.start, entry.range.end, members, units=entry.units
+        about = node_messages.encode_descriptor(
+            ReplicaDescriptor(entry.namespace, entry.range.start, entry.range.end, members, units=entry.units)
         )
-        replica = self._owner.make_replica(entry, None)
-        group = self._driver.create_group(
-            entry.group, members, replica, about=node_messages.encode_descriptor(descriptor)
-        )
+        replica = self._owner.make_replica(entry, state)
+        base = (1, 0) if state is None else FIRST_POSITION
+        group = self._driver.create_group(entry.group, members, replica, base=base, about=about)
         self._serve_created(replica, group)
+        return group.journal.appended_lsn
 
     def create_empty(self, order: node_messages.CreateOrder) -> None:
         """Creates a replica of a shard of a new namespace."""
@@ -286,6 +297,11 @@ class LocalReplicas:
         """Requests a snapshot of a replica that still depends on its sources."""
         if group in self.replicas and not self.has_own_snapshot(group):
             self._driver.groups[group].want_snapshot()
+
+    def close(self, group: int) -> Group:
+        """Stops a replica for a recovery. Its state, log and files stay."""
+        self._owner.replica_removed(self.replicas.pop(group))
+        return self._driver.close_group(group)
 
     def retire(self, group: int) -> str:
         """Removes a replica. Returns why it does not; '': it is removed."""

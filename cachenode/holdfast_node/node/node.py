@@ -101,7 +101,9 @@ class NodeCore:
         self._process = process
         self._clock = clock
         self._initial = initial
-        known = saved_metadata or initial.metadata
+        known = self.metadata = saved_metadata or initial.metadata
+        self.incarnation_min = 0
+        """Metadata of an earlier incarnation is ignored: a recovery has replaced its sender."""
         self.metadata_listeners: set[Callable[[], None]] = set()
         """Called after the map has changed."""
         self.receive_access: Callable[[int, AccessPoll | AccessUpdate], None] = lambda *_: None
@@ -280,9 +282,9 @@ class NodeCore:
 
     def update_metadata(self, metadata: ClusterMetadata) -> None:
         """Applies metadata with a newer epoch; ignores any other."""
-        if metadata.map.epoch <= self.epoch:
+        if metadata.map.epoch <= self.epoch or metadata.incarnation < self.incarnation_min:
             return
-        self.epoch = metadata.map.epoch
+        self.metadata, self.epoch = metadata, metadata.map.epoch
         self._knows_policies = True
         self.addresses.take(metadata.nodes, metadata.placement, metadata.placement_group)
         self.namespaces = {space.name: space for space in metadata.namespaces}

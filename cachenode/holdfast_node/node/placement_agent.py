@@ -103,6 +103,8 @@ class PlacementAgent:
         self._addresses = addresses
         self._receiver = receiver
         self._levels = levels
+        self.obeys = True
+        """False during a recovery: orders are ignored."""
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
@@ -233,7 +235,7 @@ class PlacementAgent:
             self._receiver.update_metadata(message)
         elif isinstance(message, node_messages.AccessPoll | node_messages.AccessUpdate):
             self._receiver.receive_access(sender, message)
-        else:
+        elif self.obeys:
             self.execute(message)
 
     def execute(self, order: Order) -> None:

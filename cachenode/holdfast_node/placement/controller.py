@@ -39,6 +39,7 @@ from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, Node
 from holdfast_node.placement import plan_steps
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, StartPlan
+from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose
@@ -410,22 +411,7 @@ class PlacementController:
 
     def metadata(self) -> ClusterMetadata:
         """The cluster metadata that every node should have."""
-        state = self.replica.state
-        nodes = tuple(
-            NodeMetadata(node.id, node.address, node.http, node.zone, node.peer_port)
-            for node in state.members().values()
-        )
-        spaces = tuple(
-            NamespaceMetadata(
-                space.name, space.budget_bytes, int(space.eviction), space.strict_ttl, space.replicas,
-                space.unit_parts, space.unit_separator,
-            )
-            for space in state.namespaces.values()
-        )  # fmt: skip
-        placement = state.placement
-        return ClusterMetadata(
-            self.map(), nodes, placement.replicas, spaces, placement.group, state.level, state.incarnation
-        )
+        return metadata_of(self.replica.state, self.map())
 
     def map(self) -> ShardMap:
         """The map with the leaders from the latest reports."""
@@ -460,6 +446,25 @@ class PlacementController:
             self._metadata_sent[node] = (state.epoch, now)
             metadata = metadata or self.metadata()
             self._send(node, metadata)
+
+
+def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
+    """What every node should know of this state. shards: its map."""
+    nodes = tuple(
+        NodeMetadata(node.id, node.address, node.http, node.zone, node.peer_port)
+        for node in state.members().values()
+    )
+    spaces = tuple(
+        NamespaceMetadata(
+            space.name, space.budget_bytes, int(space.eviction), space.strict_ttl, space.replicas,
+            space.unit_parts, space.unit_separator,
+        )
+        for space in state.namespaces.values()
+    )  # fmt: skip
+    placement = state.placement
+    return ClusterMetadata(
+        shards, nodes, placement.replicas, spaces, placement.group, state.level, state.incarnation
+    )
 
 
 def _led_from(plan: Plan, leader: int) -> tuple[Target, ...]:

@@ -47,6 +47,7 @@ _FOR_ANY_USER: Final = frozenset((
 _FOR_MONITORS: Final = frozenset((
     "Placement/ListNodes", "Placement/ListReplicas", "Placement/ListPlans", "Placement/GetPlan",
     "Placement/GetPlanning", "Placement/ExplainPlanning", "Placement/GetUpgrade", "Placement/ListHotKeys",
+    "Recovery/GetRecoveryPlan",
 ))  # fmt: skip
 _FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard", "Backup/RecordBackup"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))

@@ -443,6 +443,7 @@ class Session:
         if not self._identity.is_successor(self.token, address, self.router.nodes()):
             return
         why = f"cluster {welcome.cluster_id!r} was created again, as incarnation {welcome.incarnation}"
+        why += " (a restore or a recovery): earlier writes may be lost"
         self.log.new_session(why)
         for call in list(self._writes.values()):
             call.not_after = 0  # it is of a clock that no longer exists

@@ -26,6 +26,8 @@ from holdfast.types import Level, PutResult
 
 SAFE_SHARE: Final = 0.9
 TTL_MS_MIN: Final = 500
+RENEW_S_MAX: Final = 2.5
+"""Also with a long time to live: a holder soon learns that a recovery or restore has ended its lease."""
 GIVE_BACK_S: Final = 0.5
 PERMITS_MAX: Final = 1000
 PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
@@ -86,7 +88,7 @@ class Lease:
     async def _keep(self) -> None:
         """Renews the lease until it ends."""
         while self.is_held:
-            await asyncio.sleep(self._left_s() / 4)
+            await asyncio.sleep(min(self._left_s() / 4, RENEW_S_MAX))
             sent_ms = self._client._backend.clock_ms()
             with contextlib.suppress(HoldfastError, TimeoutError):
                 async with asyncio.timeout(self._left_s()):

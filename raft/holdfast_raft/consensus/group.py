@@ -26,11 +26,12 @@ Invariants:
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 
 from holdfast_raft.consensus.applier import Applier
 from holdfast_raft.consensus.candidacy import Candidacy
 from holdfast_raft.consensus.context import GroupContext, Sleep
-from holdfast_raft.consensus.engine import Engine
+from holdfast_raft.consensus.engine import REGULAR, Engine
 from holdfast_raft.consensus.leader_transfer import LeaderTransfer
 from holdfast_raft.consensus.leadership import Leadership
 from holdfast_raft.consensus.log import Journal
@@ -254,6 +255,12 @@ class Group:
     def own_snapshot(self) -> SnapshotInfo | None:
         """See `OwnSnapshots.latest`."""
         return self.snapshots.latest()
+
+    def entries_after(self, index: int) -> Iterator[tuple[int, int, bytes]]:
+        """(index, term, data) of the machine's entries behind an applied one, committed or not."""
+        for command, at, term in self.journal[index + 1 - self.journal.base_index :]:
+            if command[:1] == REGULAR:
+                yield at, term, command[1:]
 
     def status(self) -> GroupStatus:
         """The replica's current figures."""

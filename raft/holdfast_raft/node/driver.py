@@ -18,7 +18,7 @@ import heapq
 import itertools
 import logging
 import random
-from collections import deque
+from collections import ChainMap, deque
 from collections.abc import Callable
 
 from holdfast_raft.consensus.context import GroupView, Post
@@ -129,7 +129,9 @@ class Driver:
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
         self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
-        self._retention = LogRetention(wal, self.groups, self._copies.table, clock, runner.on_wal_thread)
+        self._retention = LogRetention(
+            wal, ChainMap(self.groups, self._replicas.closed), self._copies.table, clock, runner.on_wal_thread
+        )
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
         self._next_tick = now
@@ -173,6 +175,10 @@ class Driver:
             election, in the next turns or by `Group.catch_up`.
         """
         return self._replicas.open(group, machine, committed)
+
+    def close_group(self, group: int) -> Group:
+        """Stops a replica for a recovery. Its log and files stay until it is retired."""
+        return self._replicas.close(group)
 
     def retire_group(self, group: int) -> None:
         """Ends this replica for ever. Later messages to it get `ReplicaRetired` as an answer. Idempotent."""

@@ -46,10 +46,11 @@ class GroupIdUsedError(ValueError):
 
 
 class Replicas:
-    """See the module docstring. groups: those that are open, by id."""
+    """See the module docstring. groups: those that are open, by id. closed: see `close`."""
 
     def __init__(self, node: GroupContext, wal: Wal, rounds: BarrierRounds) -> None:
         self.groups: dict[int, Group] = {}
+        self.closed: dict[int, Group] = {}
         self._node = node
         self._wal = wal
         self._rounds = rounds
@@ -215,6 +216,12 @@ class Replicas:
         facts = self._wal.group_state(group)
         return facts is not None and facts.retired
 
+    def close(self, group: int) -> Group:
+        """Stops an open replica, and keeps its log."""
+        closed = self.closed[group] = self.groups.pop(group)
+        closed.stop("it is being recovered")
+        return closed
+
     def retire(self, group: int) -> None:
         """Ends the replica for ever. Idempotent. Raises ValueError if it was never here."""
         if self.is_retired(group):
@@ -223,6 +230,7 @@ class Replicas:
         found = self._wal.recovered.get(group)
         if found is not None:
             found.entries = []
+        self.closed.pop(group, None)
         opened = self.groups.pop(group, None)
         if opened is not None:
             opened.stop("retired")

@@ -165,6 +165,13 @@ class Acceptor:
     def _check(self, stream: PeerStream, hello: Hello) -> None:
         """Raises _RefusedError if this node does not accept links from the sender."""
         objection = self._rules.certificate_objection(stream.certificate, hello)
+        if recovered_as := self._owner.recovered_without(hello):  # even if its certificate has ended with it
+            if not objection:  # an older version does not end by itself
+                self._rules.report_other_cluster(hello)
+            why = f"the cluster was recovered without node {hello.node}: stop it"
+            self._rules.log_refusal(f"node {hello.node} from {stream.peer}", why)
+            address = self._rules.hello.address
+            raise _RefusedError(Goodbye(why, lasting=True, other_cluster=address, recovered_as=recovered_as))
         is_foreign = not objection and self._rules.proof_of_other_cluster(hello)
         if not objection and self._rules.is_unknown_acquaintance(hello):
             self._owner.met_unknown_node(hello)

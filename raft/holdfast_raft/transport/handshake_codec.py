@@ -70,6 +70,7 @@ class Goodbye(NamedTuple):
             Empty: there is none.
         holder_boot: `Hello.boot` of that process.
         other_cluster: the sender's address, if the receiver belongs to another cluster of the same name.
+        recovered_as: the incarnation of the sender's cluster, if it was recovered without the receiver.
     """
 
     why: str
@@ -79,6 +80,7 @@ class Goodbye(NamedTuple):
     holder: str = ""
     holder_boot: int = 0
     other_cluster: str = ""
+    recovered_as: int = 0
 
 
 def encode_hello(hello: Hello) -> bytes:

@@ -81,7 +81,7 @@ class HandshakeRules:
         known: KnownNodes,
         clock: Clock,
         tls: PeerTls | None = None,
-        met_other_cluster: Callable[[str, int], None] = lambda *_: None,
+        met_other_cluster: Callable[[str, int, int], None] = lambda *_: None,
     ) -> None:
         """hello: of this node. peers: addresses by node id; may change later.
 
@@ -122,7 +122,7 @@ class HandshakeRules:
                 + _OTHER_CLUSTER
             )
         if proof := self.proof_of_other_cluster(hello):
-            self._met_other_cluster(hello.address or hello.http, hello.boot)
+            self.report_other_cluster(hello)
             return proof
         if hello.node not in self._peers:
             return f"node {hello.node} is not a peer of node {self.hello.node}: {_NO_PEER}"
@@ -151,10 +151,15 @@ class HandshakeRules:
             return f"node {hello.node} is of cluster incarnation {theirs}, node {own.node} of {ours}"
         return ""
 
+    def report_other_cluster(self, hello: Hello) -> None:
+        """Reports that the sender belongs to another cluster of this name."""
+        self._met_other_cluster(hello.address or hello.http, hello.boot, 0)
+
     def take_refusal(self, goodbye: Goodbye, address: str) -> None:
         """Reports a refusal by the node at `address` that proves another cluster of this name."""
         if goodbye.other_cluster or goodbye.why.startswith(_not_admitted(self.hello)):
-            self._met_other_cluster(goodbye.other_cluster or address, 0)
+            is_peer = address in self._peers.values()  # otherwise each side has given up the other
+            self._met_other_cluster(goodbye.other_cluster or address, 0, goodbye.recovered_as * is_peer)
 
     def is_unknown_acquaintance(self, hello: Hello) -> bool:
         """Whether the sender is not a peer, although it has met this very data directory."""

@@ -13,6 +13,7 @@ node).
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Mapping
 from typing import Protocol
@@ -40,6 +41,7 @@ BULK_BYTES_MAX = 64 << 20
 
 ASK_SECONDS = 1.0
 """How often to contact a peer that should dial this node but does not. It may have an old address of it."""
+ASK_FORMER_EVERY = 5
 
 CHECK_SECONDS = 1.0
 """Interval of keepalives and liveness checks."""
@@ -60,10 +62,15 @@ class PeerListener(Protocol):
         """A node that is not a peer has met this very data directory."""
         ...
 
-    def met_other_cluster(self, address: str, boot: int) -> None:
+    def recovered_without(self, node: int) -> int:
+        """The cluster's incarnation, if a recovery has given up that node. Otherwise 0."""
+        ...
+
+    def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
         """A node of another cluster of this name was refused, or has refused this one.
 
         It recurs about every second. boot: `Hello.boot` of that node; 0: not known.
+        recovered_as: see `Goodbye`.
         """
         ...
 
@@ -100,6 +107,8 @@ class TcpTransport:
         self._loop = loop
         self._limits = (control_bytes_max, bulk_bytes_max)
         self._peers: dict[int, str] = {}  # addresses by node id
+        self.former_peers: set[str] = set()
+        """Addresses of nodes that a recovery has given up. They may have recovered a cluster of their own."""
         self._rules = HandshakeRules(hello, self._peers, known_nodes, clock, tls, listener.met_other_cluster)
         self._acceptor = Acceptor(self._rules, self)
         self._receiver: Receiver = _NoReceiver()
@@ -270,6 +279,10 @@ class TcpTransport:
         else:
             self._listener.identity_taken(goodbye.why)
 
+    def recovered_without(self, hello: Hello) -> int:
+        is_ours = hello.cluster_id == self._hello.cluster_id
+        return self._listener.recovered_without(hello.node) if is_ours else 0
+
     def met_unknown_node(self, hello: Hello) -> None:
         self._listener.met_unknown_node(hello.node, hello.address)
 
@@ -280,13 +293,15 @@ class TcpTransport:
 
         They learn this node's address, and this node learns of another process with its identity.
         """
-        while True:
+        for turn in itertools.count():
             await asyncio.sleep(ASK_SECONDS)
             missing = [
                 (address, peer)
                 for peer, address in self._peers.items()
                 if peer < self._hello.node and not self.is_connected(peer)
             ]
+            if not turn % ASK_FORMER_EVERY:
+                missing += [(address, 0) for address in self.former_peers.difference(self._peers.values())]
             asking = (duplicate_identity.ask_peer(self._rules, address, peer) for address, peer in missing)
             for (address, _), answer in zip(missing, await asyncio.gather(*asking), strict=True):
                 if answer is not None and answer.holder:

@@ -164,6 +164,7 @@ class Goodbye(_message.Message):
     HOLDER_FIELD_NUMBER: _builtins.int
     HOLDER_BOOT_FIELD_NUMBER: _builtins.int
     OTHER_CLUSTER_FIELD_NUMBER: _builtins.int
+    RECOVERED_AS_FIELD_NUMBER: _builtins.int
     why: _builtins.str
     closing: _builtins.bool
     """The sender's process is ending."""
@@ -179,6 +180,8 @@ class Goodbye(_message.Message):
     """`boot` of that process."""
     other_cluster: _builtins.str
     """The sender's address for clients, if the receiver belongs to another cluster of the same name."""
+    recovered_as: _builtins.int
+    """The sender's cluster was recovered without the receiver, and has this incarnation since. 0: it was not."""
     def __init__(
         self,
         *,
@@ -189,10 +192,11 @@ class Goodbye(_message.Message):
         holder: _builtins.str = ...,
         holder_boot: _builtins.int = ...,
         other_cluster: _builtins.str = ...,
+        recovered_as: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closing", b"closing", "holder", b"holder", "holder_boot", b"holder_boot", "lasting", b"lasting", "newest_epoch", b"newest_epoch", "other_cluster", b"other_cluster", "why", b"why"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closing", b"closing", "holder", b"holder", "holder_boot", b"holder_boot", "lasting", b"lasting", "newest_epoch", b"newest_epoch", "other_cluster", b"other_cluster", "recovered_as", b"recovered_as", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -142,6 +142,7 @@ def test_reflection_answers_both_versions(tmp_path: Path) -> None:
                     "grpc.reflection.v1alpha.ServerReflection",
                     "holdfast.v1.Access",
                     "holdfast.v1.Backup",
+                    "holdfast.v1.Recovery",
                     "holdfast.v1.Cache",
                     "holdfast.v1.Devices",
                     "holdfast.v1.Placement",

@@ -118,7 +118,10 @@ class Node:
     def met_unknown_node(self, node: int, address: str) -> None:
         self.unknown_nodes.append((node, address))
 
-    def met_other_cluster(self, address: str, boot: int) -> None:
+    def recovered_without(self, node: int) -> int:
+        return 0
+
+    def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
         self.other_clusters.append(address)
 
     @property

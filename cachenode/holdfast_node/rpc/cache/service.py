@@ -87,7 +87,7 @@ class CacheService:
             traffic.direct_streams -= is_direct
 
     def say_goodbye(self) -> None:
-        """Announces on every stream that the node is about to shut down."""
+        """See `say_goodbye` of a stream."""
         for stream in self._streams:
             stream.say_goodbye()
 

@@ -117,7 +117,7 @@ class CacheStream:
             writer.result()
 
     def say_goodbye(self) -> None:
-        """Announces that the node is about to shut down."""
+        """Asks the client to connect anew: the node shuts down, or its cluster was recovered."""
         self._notify(_GOODBYE)
 
     def _notify(self, notice: bytes) -> None:

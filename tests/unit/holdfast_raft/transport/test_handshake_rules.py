@@ -117,7 +117,7 @@ def test_which_peers_belong_to_another_cluster_of_this_name(met, hello, is_other
     """They are refused and reported. met: the incarnation under which this node has met the sender's id."""
     members, reported = Members(), []
     members.active_level, members.cluster_incarnation, members.incarnation_of = 1, 7, lambda _: met
-    own = HandshakeRules(rules().hello, {1: ""}, members, At(0), None, lambda at, _: reported.append(at))
+    own = HandshakeRules(rules().hello, {1: ""}, members, At(0), None, lambda at, *_: reported.append(at))
     sent = Hello("blue", 1, 1000, "", "", 1, "", address="a:1", program_level=1, cluster_incarnation=7)
     objection = own.objection(sent._replace(**hello))
     assert reported == ["a:1"] * is_other
@@ -127,7 +127,7 @@ def test_which_peers_belong_to_another_cluster_of_this_name(met, hello, is_other
 def test_the_refusal_of_an_older_version_proves_another_cluster():
     """It has only words."""
     reported = []
-    own = HandshakeRules(rules().hello, {1: ""}, Members(), At(0), None, lambda at, _: reported.append(at))
+    own = HandshakeRules(rules().hello, {1: ""}, Members(), At(0), None, lambda at, *_: reported.append(at))
     own.take_refusal(Goodbye("node 2 is not a peer of node 1"), "a:1")
     own.take_refusal(Goodbye("incarnation 00000000000007d0 of node 2 is not admitted: if its data"), "b:1")
     assert reported == ["b:1"]

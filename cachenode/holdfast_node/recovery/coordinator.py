@@ -1,0 +1,241 @@
+"""Plans a recovery, and takes all survivors through its steps. It runs on the node that was asked.
+
+    close     survivors refuse the lost nodes, and stop the placement group and the shards that are not kept
+    switch    they serve clients under a new incarnation
+    rebuild   each range that is not kept gets a new group, on the node with its best replica
+    start     the new placement group is created here, with the new map: the step that decides
+    finish    survivors take the map, and remove the closed groups
+
+Invariant: it remembers nothing. An attempt that is interrupted leaves groups that are closed, and greater
+ones that run. The next attempt, on any survivor, decides again from what the nodes hold.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import NamedTuple, TypeVar, cast
+
+from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome as CallOutcome
+from holdfast_raft.platform.disk_errors import explain
+
+from holdfast_node import node_messages
+from holdfast_node.data_directory import DataDirectory
+from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.cluster import ids
+from holdfast_node.placement.controller import metadata_of
+from holdfast_node.recovery.new_cluster import active_level, new_cluster, newest_rights
+from holdfast_node.recovery.outcome import Outcome, decide, given_up, known_by
+from holdfast_node.recovery.survivor import Survivor
+from holdfast_node.v1 import recovery_pb2 as pb
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+Step = pb.RecoveryStep
+Send = Callable[[str, Step, float], Awaitable[pb.RecoverySurvey]]
+"""Sends a step to the node at an address, with a timeout in seconds. Raises HoldfastError."""
+
+UNLINKED_S, LINKED_S = 3.0, 10.0
+"""How long a node may take to answer the first question, without and with a link to this one."""
+STEP_S = 600.0
+_SILENT = (Reason.STOPPED, Reason.DEADLINE)
+
+
+class Surveyed(NamedTuple):
+    """An outcome. asked_ms: the wall clock before its surveys were requested, from which their ages count."""
+
+    outcome: Outcome
+    asked_ms: int
+    addresses: Mapping[int, str]
+
+
+class Coordinator:
+    """See the module docstring."""
+
+    def __init__(self, core: NodeCore, survivor: Survivor, directory: DataDirectory, send: Send) -> None:
+        self._core = core
+        self._survivor = survivor
+        self._directory = directory
+        self._send = send
+        self._wall_ms = core.driver.clock.wall_ms
+        self._lock = asyncio.Lock()
+
+    async def plan(self) -> Surveyed:
+        """Asks every node that any answering node knows. Changes nothing. Raises HoldfastError."""
+        me = self._core.node
+        addresses = self._core.addresses.peers_of(me)
+        answers, asked = {me: self._survivor.survey()}, {me}
+        while unasked := sorted(addresses.keys() - asked):
+            found = await _all(self._first_answer(node, addresses[node]) for node in unasked)
+            answers |= {
+                node: survey for node, survey in zip(unasked, found, strict=True) if survey is not None
+            }
+            asked.update(unasked)
+            addresses = known_by(answers).addresses() | addresses
+        # Again, because the nodes that do not answer have taken seconds, which would count as lost time.
+        surveyed = await self._survey(Step(), answers.keys(), addresses)
+        _check(surveyed.outcome, me)
+        return surveyed
+
+    async def _first_answer(self, node: int, address: str) -> pb.RecoverySurvey | None:
+        """None: nothing answers there, or another data directory does."""
+        timeout_s = LINKED_S if self._core.driver.is_connected(node) else UNLINKED_S
+        try:
+            survey = await self._send(address, Step(), timeout_s)
+        except HoldfastError as problem:
+            if problem.reason in _SILENT or node in self._survivor.latest().lost:
+                return None
+            advice = "Upgrade it" if problem.field == "method" else "Repair it"
+            raise _refusal(
+                f"node {node} at {address} cannot take part: {problem.message}. {advice}, or stop it"
+            ) from None
+        directory = self._directory
+        if met := directory.incarnation_of(node):
+            is_ours = survey.node.incarnation == met
+        else:
+            incarnations = {survey.cluster_incarnation, survey.attempt.incarnation} - {0}
+            is_ours = bool(
+                incarnations & {directory.cluster_incarnation, self._survivor.latest().incarnation}
+            )
+        is_same = (survey.cluster_id, survey.node.id) == (directory.identity.cluster_id, node)
+        return survey if is_same and is_ours else None
+
+    async def apply(self, plan: str, off: Iterable[int]) -> Surveyed | None:
+        """Carries out the plan. None: it had been applied before. Raises HoldfastError."""
+        async with self._lock:
+            first = await self.plan()
+            outcome = first.outcome
+            if not outcome.unfinished and plan and self._survivor.latest().plan == plan:
+                return None
+            _check_plan(outcome, plan, set(off))
+            seen = (
+                n for s in outcome.surveys.values() for n in (s.cluster_incarnation, s.attempt.incarnation)
+            )
+            peers = self._core.addresses.peer_addresses()
+            attempt = pb.RecoveryAttempt(
+                plan=plan,
+                incarnation=max(1000 * self._wall_ms(), max(seen) + 1),
+                lost=sorted(outcome.lost | given_up(outcome.surveys)),
+                lost_addresses=[peers[node] for node in sorted(outcome.lost) if node in peers],
+            )
+            log.warning("recovery.begun plan=%s lost=%s", plan, sorted(outcome.lost))
+            try:
+                return await self._carry_out(attempt, first)
+            except HoldfastError as problem:
+                message = (
+                    f"the recovery has stopped halfway: {problem.message}. Nothing more is lost by that."
+                    " Remove the cause, and run `holdfast recover plan` to continue"
+                )
+                raise error(Reason.STOPPED, message, outcome=CallOutcome.UNKNOWN) from None
+
+    async def _carry_out(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
+        me, nodes, addresses = self._core.node, first.outcome.surveys.keys(), first.addresses
+        final = await self._close(attempt, first)
+        outcome = final.outcome
+        _check(outcome, me)
+        state, groups, revision = new_cluster(outcome, attempt, me)
+        await _all(self._take(n, addresses, Step(kind=Step.KIND_SWITCH, attempt=attempt)) for n in nodes)
+
+        async def rebuild(node: int) -> None:
+            for group, (_, source, _) in zip(groups, outcome.rebuilt, strict=True):
+                if state.shards[group].replicas == (node,):
+                    step = Step(kind=Step.KIND_REBUILD, attempt=attempt, revision=revision)
+                    step.shard.CopyFrom(shard_message(state.entry(state.shards[group])))
+                    step.source = 0 if source is None else source.entry.group
+                    await self._take(node, addresses, step)
+
+        await _all(rebuild(node) for node in nodes)
+        metadata = node_messages.encode(metadata_of(state, state.shard_map()))
+        await _named(me, self._survivor.start_placement(attempt, state))
+        finish = Step(kind=Step.KIND_FINISH, attempt=attempt, metadata=metadata)
+        await _all(self._take(node, addresses, finish) for node in nodes)
+        return final
+
+    async def _close(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
+        """Closes groups until a survey shows that all others can be kept.
+
+        The first round ends all orders, so the second one sees every Seal that can ever be committed.
+        """
+        nodes, step = first.outcome.surveys.keys(), Step(kind=Step.KIND_CLOSE, attempt=attempt)
+        await self._survey(step, nodes, first.addresses)
+        while True:
+            surveyed = await self._survey(step, nodes, first.addresses)
+            closing = surveyed.outcome.to_close()
+            if all(each.facts.closed for each in surveyed.outcome.held if each.entry.group in closing):
+                return surveyed
+            step.attempt.closed[:] = sorted(closing)
+
+    async def _survey(self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str]) -> Surveyed:
+        asked_ms, numbers = self._wall_ms(), list(nodes)
+        found = await _all(self._take(node, addresses, step) for node in numbers)
+        return Surveyed(decide(dict(zip(numbers, found, strict=True))), asked_ms, addresses)
+
+    async def _take(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
+        if node == self._core.node:
+            return await _named(node, self._survivor.take(step))
+        return await _named(node, self._send(addresses[node], step, STEP_S if step.kind else LINKED_S))
+
+
+def _check(outcome: Outcome, me: int) -> None:
+    """Raises HoldfastError if a recovery would lose more than it must."""
+    if me not in outcome.surveys:
+        raise _refusal(
+            f"node {me} is no longer a member: ask one of the nodes {ids(sorted(outcome.surveys))}"
+        )
+    missing = outcome.lost - given_up(outcome.surveys)
+    for node, survey in outcome.surveys.items():
+        if alive := sorted(missing.intersection(survey.connected)):
+            raise _refusal(
+                f"node {alive[0]} is alive: it does not answer node {me}, but is connected to node {node}."
+                " If it is starting or stopping, try again. Otherwise repair the network, or stop it"
+            )
+    if not outcome.plan_id():
+        return
+    for source in filter(None, (each.source for each in outcome.rebuilt)):
+        if source.facts.stopped:
+            raise _refusal(
+                f"the only replica of group {source.entry.group} has stopped: {source.facts.stopped}."
+                f" Restart node {source.node}"
+            )
+    if newest_rights(outcome) is None and active_level(outcome) >= ACCESS_LEVEL:
+        raise _refusal("no survivor has the users and roles: save the keys, and restore a backup")
+
+
+def _check_plan(outcome: Outcome, plan: str, off: set[int]) -> None:
+    if not outcome.plan_id():
+        raise _refusal("every group has a majority now, so there is nothing to recover")
+    if plan != outcome.plan_id():
+        raise _refusal(f"plan {plan[:20]!r} is out of date: run `holdfast recover plan` again", "id")
+    if unconfirmed := sorted(outcome.lost - off):
+        raise _refusal(
+            f"confirm that nodes {ids(unconfirmed)} are switched off: the plan gives them up", "off"
+        )
+    if answering := sorted(off & outcome.surveys.keys()):
+        raise _refusal(f"nodes {ids(answering)} are not off: they answer", "off")
+
+
+def _refusal(message: str, field: str = "") -> HoldfastError:
+    return error(Reason.CONDITION_FAILED, message, field=field)
+
+
+async def _named(node: int, work: Awaitable[T]) -> T:
+    try:
+        return await work
+    except HoldfastError as problem:
+        raise _refusal(f"node {node}: {problem.message}") from None
+    except OSError as problem:
+        raise _refusal(f"node {node}: {explain(problem)}") from None
+
+
+async def _all(work: Iterable[Awaitable[T]]) -> list[T]:
+    """Waits for all, also after a failure, which it then raises."""
+    results = await asyncio.gather(*work, return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return cast("list[T]", results)

@@ -1,0 +1,134 @@
+"""The first state of the placement group that a recovery creates. Pure.
+
+Invariants:
+- Every counter jumps beyond what the lost nodes could have assigned, so no id is used twice.
+- No plan is open. The lost nodes remain only where a kept shard names them, as gone.
+- The rights are the newest that any survivor has.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from holdfast.shardmap import Shard as MapEntry
+from holdfast.units import Units
+
+from holdfast_node.access.table import RECOVERED, AccessTable
+from holdfast_node.cache.encoding.commands import policy_of
+from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.feature_levels import RECOVERY_LEVEL
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, ShardRow
+from holdfast_node.placement.nodes import NODE_ID_MAX
+from holdfast_node.placement.state import PlacementState
+from holdfast_node.placement.stored import read_node
+from holdfast_node.recovery.outcome import Outcome
+from holdfast_node.v1 import recovery_pb2 as pb
+
+JUMP = 1_000_000
+"""Of epochs, versions, and ids of groups and plans. A busy planner assigns some ten a second."""
+NODE_JUMP = 100
+REVISION_JUMP = 10**9
+"""Counts only if the wall clock is behind the revisions of an earlier restore or recovery."""
+
+
+class NewCluster(NamedTuple):
+    """state: of the placement group. groups: one for each of `Outcome.rebuilt`. revision: of their keys."""
+
+    state: PlacementState
+    groups: list[int]
+    revision: int
+
+
+def newest_rights(outcome: Outcome) -> AccessTable | None:
+    """None: no survivor has a copy."""
+    tables = [
+        AccessTable(s.access_version, dict(s.access)) for s in outcome.surveys.values() if s.access_version
+    ]
+    if outcome.known.state.epoch:
+        tables.append(outcome.known.state.access)
+    return max(tables, key=lambda table: table.version, default=None)
+
+
+def active_level(outcome: Outcome) -> int:
+    """Before the recovery."""
+    return max(outcome.known.state.level, outcome.known.metadata.level)
+
+
+def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int) -> NewCluster:
+    """The placement group and the ranges without a replica start on the coordinator."""
+    old, state = outcome.known.state, PlacementState()
+    seen = (old.epoch, old.next_group, outcome.known.metadata.map.epoch, *_groups(outcome))
+    first = max(seen) + JUMP
+    groups = [first + 1 + number for number in range(len(outcome.rebuilt))]
+    state.epoch, state.next_plan, state.next_group = first, first + 1, first + 1 + len(groups)
+    state.level, state.incarnation = max(active_level(outcome), RECOVERY_LEVEL), attempt.incarnation
+    state.planning, state.ended = old.planning, old.ended
+    state.placement = ShardRow(first, PLACEMENT_NAMESPACE, b"", b"", (coordinator,), first, first)
+
+    rights = newest_rights(outcome) or AccessTable()
+    note = pb.RecoveryAttempt(finished=True)
+    note.MergeFrom(attempt)
+    state.access = AccessTable(rights.version + JUMP, {**rights.rows, RECOVERED: note.SerializeToString()})
+
+    shards = [(entry, entry.group, tuple(r.node for r in entry.replicas)) for entry in outcome.kept]
+    for group, (entry, source, _) in zip(groups, outcome.rebuilt, strict=True):
+        shards.append((entry, group, (coordinator if source is None else source.node,)))
+    free_cuts = {(row.namespace, row.start) for row in old.shards.values() if not row.kept}
+    for entry, group, replicas in shards:
+        start, end = entry.range
+        is_kept = (
+            bool(start) and (entry.namespace, start) not in free_cuts
+        )  # an operator may have asked for it
+        # With a plan of 0, the controller would create missing replicas empty.
+        state.shards[group] = ShardRow(
+            group, entry.namespace, start, end, replicas, first, first, kept=is_kept
+        )
+        if entry.namespace not in state.namespaces:
+            state.namespaces[entry.namespace] = _namespace(outcome, entry)
+
+    named = {node for row in state.shards.values() for node in row.replicas}
+    state.nodes = {number: _node(outcome, number) for number in sorted(named | outcome.surveys.keys())}
+    state.next_node = min(max(old.next_node, *state.nodes, *attempt.lost) + NODE_JUMP, NODE_ID_MAX + 1)
+    highest = max((each.facts.revision for each in outcome.held), default=0)
+    return NewCluster(state, groups, max(attempt.incarnation, highest + REVISION_JUMP))
+
+
+def _groups(outcome: Outcome) -> list[int]:
+    return [*(entry.group for entry in outcome.known.entries()), *(each.entry.group for each in outcome.held)]
+
+
+def _node(outcome: Outcome, number: int) -> Node:
+    stored, survey = outcome.known.state.nodes.get(number), outcome.surveys.get(number)
+    if survey is None:
+        address = outcome.known.addresses().get(number, "")
+        return (stored or Node(number, address))._replace(gone=True)
+    own = read_node(survey.node)
+    zone = next((node.zone for node in outcome.known.metadata.nodes if node.id == number), own.zone)
+    if stored is None:
+        return own._replace(zone=zone)
+    zone = stored.zone if outcome.known.is_state_newest else zone
+    return own._replace(zone=zone, labels=stored.labels, weight=stored.weight)
+
+
+def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
+    """The newest settings: of the placement group, of the metadata, or else the policy of a replica."""
+    known, name = outcome.known, entry.namespace
+    space = known.state.namespaces.get(name)
+    published = next((each for each in known.metadata.namespaces if each.name == name), None)
+    if published is not None and not (space is not None and known.is_state_newest):
+        space = (space or Namespace(name))._replace(
+            budget_bytes=published.budget_bytes,
+            eviction=Eviction(published.eviction),
+            strict_ttl=published.strict_ttl,
+        )
+        if published.replicas:
+            space = space._replace(
+                replicas=published.replicas,
+                unit_parts=published.unit_parts,
+                unit_separator=published.unit_separator,
+            )
+    if space is None:
+        policies = (policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name)
+        space = Namespace(name, max(policies, default=Policy()).budget_bytes, Eviction.NOEVICT)
+    units = entry.units or Units(space.unit_parts, space.unit_separator, hashed=False)
+    return space._replace(unit_parts=units.parts, unit_separator=units.separator, hashed=units.hashed)

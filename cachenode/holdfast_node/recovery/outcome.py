@@ -1,0 +1,236 @@
+"""Decides what a recovery does. Pure: the surveys of the nodes that answer in, an outcome out.
+
+The map is made from what nodes hold, because the placement group's replicas may lag behind a split. For each
+key the greatest group wins: every split, merge and move gives a key a greater one. Of a group's replicas the
+one with the most recent log wins, as in an election.
+
+Invariants:
+- The shards that are kept and the ranges that are rebuilt cover every namespace exactly once.
+- A shard is kept only if it needs no plan to go on: it has a majority, every surviving member has its
+  replica, and none of their logs has a Seal.
+- A range is complete until a time that its own source has proven.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping
+from itertools import groupby
+from typing import NamedTuple
+
+from holdfast._shared.protocol.shard_messages import shard_of
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
+
+from holdfast_node import node_messages
+from holdfast_node.node_messages import ClusterMetadata
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE
+from holdfast_node.placement.content import Content
+from holdfast_node.placement.image import Builder
+from holdfast_node.v1 import recovery_pb2 as pb
+
+Surveys = Mapping[int, pb.RecoverySurvey]
+"""By node."""
+
+
+class Held(NamedTuple):
+    """A replica on a node that has answered."""
+
+    node: int
+    entry: MapEntry
+    facts: pb.SurvivingReplica
+
+
+class Known(NamedTuple):
+    """The newest that the nodes know of their cluster. state: of the placement group; empty: none has one."""
+
+    metadata: ClusterMetadata
+    state: Content
+
+    @property
+    def is_state_newest(self) -> bool:
+        return self.state.epoch >= self.metadata.map.epoch
+
+    def addresses(self) -> dict[int, str]:
+        """Of the members."""
+        if self.is_state_newest:
+            return self.state.addresses()
+        return {node.id: node.address for node in self.metadata.nodes}
+
+    def entries(self) -> tuple[MapEntry, ...]:
+        """The shards of the map."""
+        return (self.state.shard_map() if self.is_state_newest else self.metadata.map).shards
+
+
+class Rebuilt(NamedTuple):
+    """A range that gets a new group.
+
+    entry: the range; its group and replicas mean nothing. source None: no replica has survived.
+    has_majority: the source's group has one, so nothing is lost.
+    """
+
+    entry: MapEntry
+    source: Held | None
+    has_majority: bool = False
+
+
+class Outcome(NamedTuple):
+    """See the module docstring. surveys: of the survivors alone. held: all their replicas."""
+
+    known: Known
+    surveys: Surveys
+    lost: frozenset[int]
+    held: list[Held]
+    kept: list[MapEntry]
+    rebuilt: list[Rebuilt]
+    is_placement_lost: bool
+
+    @property
+    def unfinished(self) -> list[pb.RecoveryAttempt]:
+        """The attempts in which survivors wait."""
+        attempts = (survey.attempt for survey in self.surveys.values())
+        return [attempt for attempt in attempts if attempt.incarnation and not attempt.finished]
+
+    def plan_id(self) -> str:
+        """Changes if other nodes or other writes would be lost. '': there is nothing to recover."""
+        if any(self.lost <= set(attempt.lost) for attempt in self.unfinished):
+            return max(self.unfinished, key=lambda attempt: attempt.incarnation).plan
+        losses = [
+            (*each.entry[:2], each.source and (each.source.entry.group, *_log_end(each.source)))
+            for each in self.rebuilt
+            if not each.has_majority
+        ]
+        if not (self.unfinished or (self.lost and (losses or self.is_placement_lost))):
+            return ""
+        epoch = max(self.known.state.epoch, self.known.metadata.map.epoch) if self.is_placement_lost else 0
+        facts = self.known.metadata.incarnation, sorted(self.lost), losses, epoch
+        return hashlib.sha256(repr(facts).encode()).hexdigest()[:8]
+
+    def to_close(self) -> set[int]:
+        """The groups that must never run again."""
+        return {each.entry.group for each in self.held} - {entry.group for entry in self.kept}
+
+
+def known_by(surveys: Surveys) -> Known:
+    """Raises node_messages.UnreadableMessage, CorruptImageError."""
+    versions = (node_messages.decode(survey.metadata) for survey in surveys.values())
+    metadata = max(
+        (each for each in versions if isinstance(each, ClusterMetadata)),
+        key=lambda each: (each.map.epoch, len(each.namespaces)),  # a node that has just joined knows none
+    )
+    builder = Builder()
+    states = [each for each in _held(surveys) if each.facts.chunks]
+    if states:
+        for chunk in max(states, key=lambda each: (each.entry.group, _log_end(each))).facts.chunks:
+            builder.feed(chunk)
+    return Known(metadata, builder.content)
+
+
+def given_up(surveys: Surveys) -> set[int]:
+    """The nodes that an earlier attempt has declared lost. They stay lost, even if they answer."""
+    return {node for survey in surveys.values() for node in survey.attempt.lost}
+
+
+def decide(answers: Surveys) -> Outcome:
+    """See the module docstring."""
+    banned = given_up(answers)
+    known = known_by({node: survey for node, survey in answers.items() if node not in banned} or answers)
+    members = known.addresses().keys()
+    surveys = {node: survey for node, survey in answers.items() if node in members - banned}
+    held = _held(surveys)
+    groups: dict[int, list[Held]] = {}
+    for each in held:
+        groups.setdefault(each.entry.group, []).append(each)
+    kept, rebuilt = [], []
+    for newest in _namespaces(known, held):
+        sources = [
+            max(replicas, key=_rank)
+            for replicas in groups.values()
+            if (replicas[0].entry.namespace, replicas[0].entry.units) == (newest.namespace, newest.units)
+        ]
+        for keys, source in _winners(sources):
+            replicas = groups[source.entry.group] if source is not None else []
+            if source is not None and keys == source.entry.range and _is_settled(replicas, surveys):
+                kept.append(source.entry)
+            else:
+                is_whole = _has_majority(replicas) and not _is_replaced(replicas, keys, surveys)
+                rebuilt.append(Rebuilt(newest._replace(range=keys), source, is_whole))
+    placement = _placement_group(known, held)
+    # A group that is newer than all metadata may name nodes that have joined since.
+    named = {r.node for each in held if each.entry.group >= _next_group(known) for r in each.entry.replicas}
+    lost = frozenset((members | named) - surveys.keys())
+    return Outcome(known, surveys, lost, held, kept, rebuilt, not _has_majority(groups.get(placement, [])))
+
+
+def _held(surveys: Surveys) -> list[Held]:
+    return [Held(n, shard_of(facts.shard), facts) for n in sorted(surveys) for facts in surveys[n].replicas]
+
+
+def _placement_group(known: Known, held: list[Held]) -> int:
+    """The newest one, of which no survivor may have a replica."""
+    successors = known.state.sealed.targets if known.state.sealed is not None else ()
+    groups = (each.entry.group for each in held if each.entry.namespace == PLACEMENT_NAMESPACE)
+    return max([known.metadata.placement_group, *groups, *(target.group for target in successors)])
+
+
+def _next_group(known: Known) -> int:
+    return max([known.state.next_group, *(entry.group + 1 for entry in known.entries())])
+
+
+def _namespaces(known: Known, held: list[Held]) -> list[MapEntry]:
+    """The entry with the greatest group of each namespace.
+
+    A replica of a namespace that is not known was left by a deleted one, unless its group is newer than the
+    map.
+    """
+    next_group = _next_group(known)
+    newer = (each.entry for each in held if each.entry.group >= next_group)
+    newest = {entry.namespace: entry for entry in sorted((*known.entries(), *newer), key=lambda e: e.group)}
+    return [newest[name] for name in sorted(newest) if name != PLACEMENT_NAMESPACE]
+
+
+def _winners(sources: list[Held]) -> Iterator[tuple[KeyRange, Held | None]]:
+    """Divides all keys by the greatest group that has them."""
+    starts = sorted({b"", *(bound for source in sources for bound in source.entry.range)})
+    winners: list[Held | None] = [None] * len(starts)
+    for source in sorted(sources, key=lambda source: source.entry.group):
+        start, end = source.entry.range
+        low, high = bisect_left(starts, start), bisect_left(starts, end) if end else len(starts)
+        winners[low:high] = [source] * (high - low)
+    ends = [*starts[1:], b""]
+    for _, run in groupby(range(len(starts)), key=lambda at: id(winners[at])):
+        places = list(run)
+        yield KeyRange(starts[places[0]], ends[places[-1]]), winners[places[0]]
+
+
+def _log_end(replica: Held) -> tuple[int, int]:
+    return replica.facts.last_term, replica.facts.last_index
+
+
+def _rank(replica: Held) -> tuple[object, ...]:
+    facts = replica.facts
+    return not facts.stopped, _log_end(replica), facts.HasField("age_ms"), -facts.age_ms
+
+
+def _has_majority(replicas: list[Held]) -> bool:
+    intact = sum(not each.facts.stopped for each in replicas)
+    return bool(replicas) and 2 * intact > len(replicas[0].entry.replicas)
+
+
+def _is_replaced(replicas: list[Held], keys: KeyRange, surveys: Surveys) -> bool:
+    """Whether a group on the lost nodes may have taken writes to these keys after a Seal."""
+    for facts in (each.facts for each in replicas):
+        for target in facts.targets:
+            overlaps = (not keys.end or target.start < keys.end) and (
+                not target.end or keys.start < target.end
+            )
+            if overlaps and 2 * sum(node not in surveys for node in target.replicas) > len(target.replicas):
+                return True
+    return False
+
+
+def _is_settled(replicas: list[Held], surveys: Surveys) -> bool:
+    members = {replica.node for replica in replicas[0].entry.replicas} & surveys.keys()
+    is_running = not any(each.facts.targets or each.facts.closed or each.facts.stopped for each in replicas)
+    return is_running and _has_majority(replicas) and members == {each.node for each in replicas}

@@ -1,0 +1,356 @@
+"""One node's part in a recovery: it describes what it holds, and takes the steps of the coordinator.
+
+Invariants:
+- It takes only the steps of the greatest attempt that it has seen, one at a time. Each step is durable when
+  it returns.
+- From the first step until the new placement group is heard, it obeys no order and no older metadata.
+- A closed group never runs again, also not after a restart. Its files stay until the recovery has finished.
+- A rebuilt shard serves only under the new incarnation. It exists only with its snapshot, and names no
+  ancestor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from google.protobuf.message import DecodeError
+from holdfast._shared.protocol.shard_messages import shard_message, shard_of
+from holdfast.errors import Reason, error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.consensus.group import Group
+
+from holdfast_node import node_messages
+from holdfast_node.access.gate import Gate
+from holdfast_node.access.table import RECOVERED
+from holdfast_node.cache.encoding.commands import (
+    SEAL,
+    UnknownEntryError,
+    decode_entry,
+    policy_message,
+    seal_message,
+)
+from holdfast_node.cache.state import State
+from holdfast_node.config import Config
+from holdfast_node.data_directory import RECOVERY, RESTORE_OR_RESET, DataDirectory, DirectoryRefusedError
+from holdfast_node.feature_levels import RECOVERY_LEVEL
+from holdfast_node.free_in_steps import free_in_steps
+from holdfast_node.node.local_replicas import FIRST_POSITION
+from holdfast_node.node.node import NodeCore
+from holdfast_node.node.replica import LocalReplica, ReplicaState
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Node
+from holdfast_node.placement.replica import PlacementReplica
+from holdfast_node.placement.state import PlacementState
+from holdfast_node.placement.stored import node_message
+from holdfast_node.shard.shard import Shard
+from holdfast_node.v1 import recovery_pb2 as pb
+
+log = logging.getLogger(__name__)
+
+SNAPSHOT_POLL_S = 0.02
+
+
+@dataclass(slots=True)
+class _Closed:
+    """facts: as they were at the monotonic time `at`. applied: the last entry in the replica's state."""
+
+    replica: LocalReplica
+    group: Group
+    facts: pb.SurvivingReplica
+    at: float
+    applied: int
+
+
+class GivenUpError(DirectoryRefusedError):
+    """The cluster was recovered without this node."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        super().__init__(
+            f"the cluster was recovered without node {directory.identity.node}, so the data in"
+            f" {directory.path} is outdated. Run `holdfast node reset`, which sets it aside, and join as a"
+            " new node. To read writes that only this node has, see docs/operations/recovery.md"
+        )
+
+
+class Survivor:
+    """See the module docstring. Call `resume` once the replicas are open."""
+
+    def __init__(
+        self,
+        core: NodeCore,
+        gate: Gate,
+        directory: DataDirectory,
+        config: Config,
+        *,
+        lost_changed: Callable[[], None],
+        switch: Callable[[int], None],
+    ) -> None:
+        """Reads the attempt that an earlier process stored. Raises DirectoryRefusedError.
+
+        lost_changed: called after `lost` has grown. switch: serves clients under another incarnation.
+        """
+        self.node = core.node
+        self._core = core
+        self._driver = core.driver
+        self._gate = gate
+        self._directory = directory
+        self._itself = Node(
+            self.node,
+            config.advertise,
+            config.advertised_http,
+            config.zone,
+            incarnation=directory.identity.incarnation,
+            peer_port=config.advertised_peer_port,
+        )
+        self._lost_changed = lost_changed
+        self._switch = switch
+        self._lock = asyncio.Lock()
+        self._closed: dict[int, _Closed] = {}
+        try:
+            self._attempt = pb.RecoveryAttempt.FromString(directory.saved_recovery())
+        except DecodeError:
+            raise DirectoryRefusedError(
+                f"{directory.path / RECOVERY} is damaged: {RESTORE_OR_RESET}"
+            ) from None
+        if self.node in self._attempt.lost:
+            raise GivenUpError(directory)
+        core.metadata_listeners.add(self._finish)
+
+    def latest(self) -> pb.RecoveryAttempt:
+        """The attempt in which this node took part, or that preceded its joining. Empty: there was none."""
+        published = pb.RecoveryAttempt.FromString(self._gate.table.rows.get(RECOVERED, b""))
+        return published if published.incarnation > self._attempt.incarnation else self._attempt
+
+    def give_up(self, incarnation: int) -> GivenUpError:
+        """Stores that the cluster was recovered without this node, which then never starts again."""
+        try:
+            self._store(pb.RecoveryAttempt(incarnation=incarnation, lost=[self.node]))
+        except OSError as problem:  # it ends at each contact instead
+            log.warning("recovery.not_stored: %s", problem)
+        return GivenUpError(self._directory)
+
+    def resume(self) -> None:
+        """After a restart: closes the groups again, before they can send a message."""
+        self._obey_attempt()
+        if self._attempt.finished:
+            self._retire_closed()
+        elif self._attempt.incarnation:
+            log.warning("recovery.unfinished: run `holdfast recover apply %s` again", self._attempt.plan)
+
+    # ---- the survey ------------------------------------------------------------------------------------
+
+    def survey(self) -> pb.RecoverySurvey:
+        """All that this node knows and holds."""
+        core, gate, now = self._core, self._gate, self._driver.clock.monotonic()
+        found = pb.RecoverySurvey(
+            cluster_id=self._directory.identity.cluster_id,
+            cluster_incarnation=self._directory.cluster_incarnation,
+            node=node_message(self._itself),
+            connected=[node.id for node in core.addresses.nodes() if self._driver.is_connected(node.id)],
+            metadata=node_messages.encode(core.metadata),
+            access_version=gate.table.version if gate.is_known.is_set() else 0,
+            access=gate.table.rows,
+            replicas=[self._facts(replica) for replica in core.local_replicas.replicas.values()],
+            attempt=self.latest(),
+        )
+        for closed in self._closed.values():
+            found.replicas.append(closed.facts)
+            if closed.facts.HasField("age_ms"):
+                found.replicas[-1].age_ms += int(1000 * (now - closed.at)) + 1
+        return found
+
+    def _facts(self, replica: LocalReplica) -> pb.SurvivingReplica:
+        group = self._driver.groups[replica.entry.group]
+        facts = pb.SurvivingReplica(
+            shard=shard_message(replica.entry),
+            last_term=group.journal.last_term,
+            last_index=group.journal.last_index,
+            stopped=group.stopped,
+        )
+        rest = () if group.stopped else group.entries_after(group.applied_index)
+        try:
+            if isinstance(replica, PlacementReplica):
+                state = PlacementState()
+                replica.state.copy_into(state)
+                for index, term, data in rest:
+                    state.apply_entry(data, (index, term))
+                facts.chunks.extend(state.freeze().chunks() if state.epoch else ())
+                return facts
+            seals = [decode_entry(data).seal for _, _, data in rest if data[0] == SEAL]
+        except UnknownEntryError as problem:
+            facts.stopped = f"its log has an entry that cannot be applied: {problem}"
+            return facts
+        assert isinstance(replica, Shard), "a replica is of a shard or of the placement group"
+        sealed = replica.state.sealed
+        for seal in filter(None, seals if sealed is None else [*seals, sealed.seal()]):
+            facts.targets.extend(seal_message(seal).targets)
+        facts.revision = replica.state.revision
+        facts.policy.CopyFrom(policy_message(replica.state.policy))
+        # A sealed group goes on proving its age, while other groups take the writes.
+        age_ms = group.age_ms() if sealed is None else None
+        if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
+            age_ms = max(0, self._driver.clock.wall_ms() - replica.state.stamp_ms)
+        if age_ms is not None:
+            facts.age_ms = age_ms
+        return facts
+
+    # ---- steps -----------------------------------------------------------------------------------------
+
+    async def take(self, step: pb.RecoveryStep) -> pb.RecoverySurvey:
+        """Takes a step. The survey is empty unless it asks or closes. Raises HoldfastError, OSError."""
+        if not step.kind:
+            return self.survey()
+        async with self._lock:
+            self._check(step.attempt, may_begin=step.kind == step.KIND_CLOSE)
+            if step.kind == step.KIND_CLOSE:
+                await self._close(step.attempt)
+                return self.survey()
+            if step.kind == step.KIND_SWITCH:
+                await self._own_snapshots()
+                self._switch(step.attempt.incarnation)
+            elif step.kind == step.KIND_REBUILD:
+                await self._rebuild(shard_of(step.shard), step.source, step.revision)
+            elif isinstance(metadata := node_messages.decode(step.metadata), node_messages.ClusterMetadata):
+                self._core.update_metadata(metadata)
+        return pb.RecoverySurvey()
+
+    async def start_placement(self, attempt: pb.RecoveryAttempt, state: PlacementState) -> None:
+        """On the coordinator: creates the new placement group, which can finish by itself."""
+        replicas = self._core.addresses.replicas_of(state.placement.replicas)
+        async with self._lock:
+            self._check(attempt, may_begin=False)
+            everything = KeyRange(b"", b"")
+            await self._create(
+                MapEntry(PLACEMENT_NAMESPACE, everything, state.placement.group, 0, replicas, 0), state
+            )
+
+    def _check(self, attempt: pb.RecoveryAttempt, *, may_begin: bool) -> None:
+        own = self._attempt.incarnation
+        if (
+            attempt.incarnation < own
+            or not attempt.incarnation
+            or (attempt.incarnation > own and not may_begin)
+        ):
+            raise error(Reason.CONDITION_FAILED, "another `holdfast recover apply` has taken over")
+
+    async def _close(self, attempt: pb.RecoveryAttempt) -> None:
+        """Closes the named groups and every placement group, and refuses the lost nodes."""
+        here = self._core.local_replicas.replicas
+        closing = (g for g, r in here.items() if g in attempt.closed or isinstance(r, PlacementReplica))
+        self._store(
+            pb.RecoveryAttempt(
+                plan=attempt.plan,
+                incarnation=attempt.incarnation,
+                lost=sorted({*self.latest().lost, *attempt.lost}),
+                lost_addresses=attempt.lost_addresses,
+                closed=sorted({*self._closed, *closing}),
+            )
+        )
+        self._obey_attempt()
+        # The survey must not name entries or replicas that a crash could take away.
+        groups = (*self._driver.groups.values(), *(closed.group for closed in self._closed.values()))
+        await self._durable(max((group.journal.appended_lsn for group in groups), default=0))
+
+    def _store(self, attempt: pb.RecoveryAttempt) -> None:
+        self._directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
+        self._attempt = attempt
+
+    def _obey_attempt(self) -> None:
+        core, attempt, replicas = self._core, self._attempt, self._core.local_replicas
+        if not attempt.incarnation:
+            return
+        core.incarnation_min = attempt.incarnation
+        core.agent.obeys = attempt.finished
+        if not attempt.finished:
+            for group in (*replicas.copies, *self._driver.unfinished_copies()):
+                replicas.drop_copy(group)
+        for group in filter(replicas.replicas.__contains__, attempt.closed):
+            replica, now = replicas.replicas[group], self._driver.clock.monotonic()
+            replica_facts, applied = self._facts(replica), replica.group.applied_index
+            replica_facts.closed = True
+            self._closed[group] = _Closed(replica, replicas.close(group), replica_facts, now, applied)
+        self._lost_changed()
+
+    async def _own_snapshots(self) -> None:
+        """Makes the kept shards independent of their sources, which are closed."""
+        replicas = self._core.local_replicas
+        for group in list(replicas.replicas):
+            while not replicas.has_own_snapshot(group):
+                if why := self._driver.groups[group].stopped or self._driver.disk_shortage():
+                    raise error(Reason.CONDITION_FAILED, f"group {group} cannot write a snapshot: {why}")
+                replicas.snapshot(group)
+                await asyncio.sleep(SNAPSHOT_POLL_S)
+
+    async def _rebuild(self, entry: MapEntry, source: int, revision: int) -> None:
+        old = await self._whole_state(source) if source else State()
+        state, steps = old.recovered(*entry.range, revision)
+        for _ in steps:
+            await asyncio.sleep(0)
+        await self._create(entry, state)
+        if source and self._closed[source].replica.entry.range == entry.range:  # no attempt needs it again
+            free_in_steps(old, self._driver.call_later)
+        log.warning("recovery.rebuilt group=%d from=%d keys=%d", entry.group, source, state.key_count)
+
+    async def _whole_state(self, source: int) -> State:
+        """Applies the rest of a closed group's log: the lost majority may have committed any of it."""
+        closed = self._closed[source]
+        state = closed.replica.state
+        assert isinstance(state, State), "keys come from a shard"
+        for index, term, data in closed.group.entries_after(closed.applied):
+            state.apply_entry(data, (index, term))
+            closed.applied = index
+            await asyncio.sleep(0)
+        return state
+
+    async def _create(self, entry: MapEntry, state: ReplicaState) -> None:
+        """Writes the snapshot of a new group, then its creation record."""
+        writer, image = self._driver.store.begin(entry.group, *FIRST_POSITION), state.freeze()
+        try:
+            for chunk in image.chunks():
+                writer.add(chunk)
+                await self._on_file_thread(writer.write_job())
+            await self._on_file_thread(writer.finish)
+        finally:
+            image.release()
+            self._driver.files(writer.abort, lambda _: None)
+        await self._durable(self._core.local_replicas.create_from(entry, state))
+
+    def _finish(self) -> None:
+        """Obeys the new placement group once its metadata has arrived."""
+        if self._attempt.finished or not self._attempt.incarnation:
+            return
+        finished = pb.RecoveryAttempt(finished=True)
+        finished.MergeFrom(self._attempt)
+        try:
+            self._store(finished)
+        except OSError as problem:  # the next metadata, or a restart, tries again
+            log.warning("recovery.not_finished: %s", problem)
+            return
+        self._core.agent.obeys = True
+        self._retire_closed()
+        log.warning("recovery.finished plan=%s lost=%s", finished.plan, list(finished.lost))
+
+    def _retire_closed(self) -> None:
+        for group in sorted(self._closed, reverse=True):  # a target cannot be opened without its source
+            self._driver.retire_group(group)
+            free_in_steps(self._closed.pop(group).replica.state, self._driver.call_later)
+        for group in self._driver.store.groups():  # of an attempt that ended before the creation record
+            if self._driver.creation_record(group) is None and group not in self._driver.unfinished_copies():
+                self._driver.files(partial(self._driver.store.remove_group, group), lambda _: None)
+
+    # ---- waiting ---------------------------------------------------------------------------------------
+
+    async def _durable(self, lsn: int) -> None:
+        is_durable = asyncio.Event()
+        self._driver.when_durable(lsn, is_durable.set)
+        await is_durable.wait()
+
+    async def _on_file_thread(self, job: Callable[[], object]) -> None:
+        ends: asyncio.Queue[BaseException | None] = asyncio.Queue()
+        self._driver.files(job, ends.put_nowait)
+        if problem := await ends.get():
+            raise problem

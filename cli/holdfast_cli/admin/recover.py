@@ -1,0 +1,138 @@
+"""`holdfast recover`: lets a cluster serve again after a majority of replicas is lost for good."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.commands import Options, cluster_options, note, noun, run, verb
+from holdfast_cli.output import age_text, count_text, print_json, print_table, range_text, shard_fields
+from holdfast_cli.parameters import NODE_IDS
+from holdfast_cli.placement import recovery_client, shard_messages
+from holdfast_cli.placement.messages import json_fields
+
+if TYPE_CHECKING:
+    from holdfast.v1.recovery_pb2 import RecoveredRange, RecoveryPlan
+
+PLAN_EXAMPLE = """
+# Show what is lost, and how each range would serve again
+$ holdfast recover plan
+"""
+APPLY_EXAMPLE = """
+# Carry out that plan, once nodes 2 and 3 are switched off
+$ holdfast recover apply 4f1c9a2e --confirm-off 2,3
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    text = "Revives a cluster that has lost a majority for good."
+    group = noun(root, "recover", text, PLAN_EXAMPLE + APPLY_EXAMPLE)
+    verb(group, "plan", PLAN_EXAMPLE)(plan)
+    verb(group, "apply", APPLY_EXAMPLE)(apply)
+
+
+@cluster_options
+def plan(options: Options) -> None:
+    """Shows what a recovery would do and lose. Changes nothing.
+
+    It names the nodes that do not answer. For each range without a majority it names the surviving replica,
+    and the time up to which that one has every acknowledged write.
+    """
+    found = run(recovery_client.plan(options.endpoints, options.timeout_s, options.credentials))
+    if options.is_json:
+        print_json(_plan_fields(found))
+        return
+    lost = ",".join(str(node.node) for node in found.lost)
+    if found.lost:
+        named = (f"{node.node} at {node.address or 'an unknown address'}" for node in found.lost)
+        note(f"these nodes do not answer: {', '.join(named)}")
+    if not found.id:
+        note("every group has a majority: there is nothing to recover")
+        return
+    _print_ranges(found)
+    remarks = (
+        f"{count_text(found.shards_kept, 'shard')} with a majority will stay unchanged",
+        found.placement_lost and "the placement group has lost its majority",
+        f"users, roles and tokens will be those of version {found.access_version}, the newest that survived",
+        found.finalizes_upgrade and "this finalizes the upgrade: older versions cannot be used afterwards",
+        found.unfinished and "a recovery has begun and must be finished",
+    )
+    note("\n".join(remark for remark in remarks if remark))
+    if not found.unfinished:
+        note("\nIf the missing nodes can be started, start them instead: then nothing is lost.")
+    note(f"Once they are switched off for good:\n  holdfast recover apply {found.id} --confirm-off {lost}")
+
+
+@click.argument("plan_id", metavar="PLAN")
+@click.option(
+    "--confirm-off",
+    "off",
+    type=NODE_IDS,
+    required=True,
+    help="The nodes that the plan gives up. You confirm that they are switched off, not only cut off.",
+)
+@cluster_options
+def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
+    """Carries out a plan of `holdfast recover plan`. This cannot be undone.
+
+    The missing nodes can never return with their data. Writes that only they had are lost. If the command is
+    interrupted, run it again.
+    """
+    options.note_cluster()
+    work = recovery_client.apply(options.endpoints, options.timeout_s, options.credentials, plan_id, off)
+    done = run(work, writes=True, continues="the recovery continues. Run this command again to see its end")
+    if options.is_json:
+        print_json({"changed": done is not None, **(_plan_fields(done) if done else {"plan": plan_id})})
+    elif done is None:
+        note(f"plan {plan_id} has been applied already")
+    else:
+        _print_ranges(done)
+        note(
+            "recovered: every range serves again. The new groups have one replica each, until the planner has"
+            " nodes for more.\nNext: `holdfast backup create`, then add nodes with `holdfast serve --join`"
+        )
+
+
+def _plan_fields(found: RecoveryPlan) -> dict[str, Any]:
+    names = "lost survivors shards_kept placement_lost access_version finalizes_upgrade unfinished"
+    return {
+        "plan": found.id or None,
+        **json_fields(found, names),
+        "ranges": list(map(_range_fields, found.ranges)),
+    }
+
+
+def _range_fields(recovered: RecoveredRange) -> dict[str, Any]:
+    source = shard_messages.shard_of(recovered.source)
+    others = ("shard", "epoch", "group", "leader", "replicas")
+    return {
+        **{name: value for name, value in shard_fields(source).items() if name not in others},
+        "from_group": source.group or None,
+        "on_node": source.replicas[0].node if source.replicas else None,
+        **json_fields(recovered, "complete_until_ms? has_majority"),
+    }
+
+
+def _print_ranges(found: RecoveryPlan) -> None:
+    rows = []
+    for recovered in found.ranges:
+        source = shard_messages.shard_of(recovered.source)
+        survivor = f"group {source.group} on node {source.replicas[0].node}" if source.group else "none"
+        rows.append((source.namespace, range_text(source), survivor, _loss_text(recovered)))
+    if rows:
+        print_table(("NAMESPACE", "RANGE", "SURVIVOR", "LOST AT MOST"), rows)
+
+
+def _loss_text(recovered: RecoveredRange) -> str:
+    if not recovered.source.group:
+        return "ALL KEYS: the range starts empty"
+    if recovered.has_majority:
+        return "nothing"
+    if not recovered.complete_until_ms:
+        return "any write: the age of the replica is not known"
+    seconds = recovered.complete_until_ms // 1000
+    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
+    return f"writes since {when} ({age_text(time.time() - seconds)} ago)"

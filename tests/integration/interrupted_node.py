@@ -1,0 +1,40 @@
+"""A node that dies right after the step of a recovery that the file `die-after` beside its data names."""
+
+from __future__ import annotations
+
+import os
+import runpy
+
+from holdfast_node.recovery.survivor import Survivor
+from holdfast_node.v1.recovery_pb2 import RecoveryStep
+
+
+def _die_after(survivor, step):
+    wanted = survivor._directory.path.parent / "die-after"
+    if wanted.exists() and wanted.read_text() == step:
+        wanted.unlink()
+        os._exit(9)
+
+
+def _wrap(name, step_of):
+    method = getattr(Survivor, name)
+
+    async def wrapped(survivor, *arguments):
+        result = await method(survivor, *arguments)
+        _die_after(survivor, step_of(*arguments))
+        return result
+
+    setattr(Survivor, name, wrapped)
+
+
+def _step_name(step):
+    return RecoveryStep.Kind.Name(step.kind).removeprefix("KIND_") + (
+        "-SHARDS" if step.kind == step.KIND_CLOSE and step.attempt.closed else ""
+    )
+
+
+if __name__ == "__main__":
+    _wrap("take", _step_name)
+    _wrap("_on_file_thread", lambda job: "SNAPSHOT" if job.__name__ == "finish" else "")
+    _wrap("start_placement", lambda *_: "START")
+    runpy.run_module("holdfast_node", run_name="__main__")
