@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import functools
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from holdfast_raft.transport.tls import HANDSHAKE_BYTE
 
@@ -30,6 +32,12 @@ class PortInUseError(OSError):
     """The node cannot listen on an address. The message contains it."""
 
 
+@functools.cache
+def _look_up(host: str | None) -> Sequence[Any]:
+    """Blocks, so it is done once: before the node has replicas whose heartbeats would have to wait."""
+    return socket.getaddrinfo(host, 0, flags=socket.AI_PASSIVE)
+
+
 def bind(host: str, port: int, purpose: str, *, adds_ipv6: bool = False) -> list[socket.socket]:
     """Listening sockets for all addresses of the host; '::' includes IPv4. Raises PortInUseError.
 
@@ -38,8 +46,8 @@ def bind(host: str, port: int, purpose: str, *, adds_ipv6: bool = False) -> list
     sockets: list[socket.socket] = []
     is_all = host == "::" or (adds_ipv6 and host == "0.0.0.0")  # noqa: S104 - only if it is configured
     try:
-        found = socket.getaddrinfo(None if is_all else host, port, flags=socket.AI_PASSIVE)
-        left = dict.fromkeys((family, address) for family, *_, address in found)
+        found = _look_up(None if is_all else host)
+        left = dict.fromkeys((family, (address[0], port, *address[2:])) for family, *_, address in found)
         while left:
             (family, address), _ = left.popitem()
             try:

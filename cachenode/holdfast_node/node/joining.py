@@ -140,6 +140,7 @@ async def _ask(
                 raise JoinRefusedError(f"{refusal}: {cause}") from None
             raise
 
+    await channels.lookups.wait_for(config.join)
     try:
         answer: pb.JoinClusterResponse = await call_any([config.join], send, _POLICY, PATIENCE_S)
     except HoldfastError as problem:

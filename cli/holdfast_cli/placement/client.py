@@ -87,6 +87,7 @@ class PlacementClient(PlacementConnection):
             if not node.address:
                 unanswered[node.id] = "has no known address"
                 return
+            await self.look_up(node.address)
             try:
                 answer = await self.stub(node.address).ListReplicas(request, timeout=self.query_timeout_s)
             except grpc.aio.AioRpcError as failure:
@@ -101,6 +102,7 @@ class PlacementClient(PlacementConnection):
 
     async def hot_keys(self, node: placement_pb2.Node) -> list[placement_pb2.HotKey] | None:
         """The HotKey messages of a node; None if it does not answer."""
+        await self.look_up(node.address)
         try:
             request = placement_pb2.ListHotKeysRequest()
             return list(

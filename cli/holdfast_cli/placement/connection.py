@@ -107,6 +107,10 @@ class PlacementConnection:
         cause = await self._channels.diagnose(address, details)
         return f"{_TLS_FAILED}{cause}" if cause else f"did not answer: {details}"
 
+    async def look_up(self, address: str) -> None:
+        """Waits for the name server, so that a slow one does not use up the short time of a query."""
+        await self._channels.lookups.wait_for(address, self.timeout_s + ENDPOINT_TIMEOUT_S)
+
     def stub(self, address: str) -> Any:
         """The methods of the services at one address."""
         channel, metadata = self._channels.channel(address), self._token.metadata()
@@ -178,6 +182,7 @@ class PlacementConnection:
 
     def _start_query(self, address: str, method: str, request: Any) -> asyncio.Future[Any]:
         async def ask() -> Any:
+            await self.look_up(address)
             return await getattr(self.stub(address), method)(request, timeout=self.query_timeout_s)
 
         return asyncio.ensure_future(ask())
@@ -201,6 +206,7 @@ class PlacementConnection:
 
     async def _connects(self, address: str) -> bool:
         """Whether the endpoint can be reached. The first failed attempt decides."""
+        await self.look_up(address)
         channel = self._channels.channel(address)
         try:
             async with asyncio.timeout(ENDPOINT_TIMEOUT_S):

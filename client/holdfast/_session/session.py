@@ -387,6 +387,7 @@ class Session:
             self._group_clocks.replace_groups([shard.group for shard in fresh], living)
         self._route_all(self.streams.follow_moves())
         self.streams.close_departed_later()
+        self.channels.lookups.prepare(self.router.nodes().values())
 
     def note_connection_failure(self, what: str) -> None:
         """Remembers a connection failure for the message of a later deadline error."""

@@ -23,7 +23,7 @@ from holdfast_raft.transport.handshake_codec import (
 )
 from holdfast_raft.transport.handshake_rules import EPOCH_MAX, Backoff, HandshakeRules, RefusedError
 from holdfast_raft.transport.link import Link, LinkOwner
-from holdfast_raft.transport.stream import PeerStream, dial
+from holdfast_raft.transport.stream import PeerStream, dial, locate
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class Dialer:
             except socket.gaierror as error:
                 self._rules.log_refusal(peer, f"its host name does not resolve: {error.strerror}")
             except OSError as error:  # includes TimeoutError
-                log.debug("peer.unreachable %s: %s", peer, error)
+                log.debug("peer.unreachable %s: %s", peer, str(error) or "no answer in time")
             except Exception:
                 # A bug. Keep trying, because the node needs its peers.
                 log.exception("peer.dialling_failed %s", peer)
@@ -99,9 +99,11 @@ class Dialer:
     async def _shake_hands(self, streams: list[PeerStream]) -> Link:
         """Exchanges hellos on both lanes and opens the link. Adds each open stream to `streams`."""
         hello = encode_hello(self._rules.greeting(self._epoch, self._peer))
+        address = self._addresses[self._peer]
+        ips = await locate(address, self._rules.resolve)
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             for lane in ("control", "bulk"):
-                streams.append(await dial(self._addresses[self._peer], lane, self._rules.tls))
+                streams.append(await dial(address, ips, lane, self._rules.tls))
                 streams[-1].write(hello)
             answers = [self._read_answer(await stream.first_envelope(), stream) for stream in streams]
         if answers[0] != answers[1] or answers[0].node != self._peer or answers[0].epoch != self._epoch:

@@ -17,7 +17,7 @@ from holdfast_raft.transport import handshake_rules
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello, WireError, decode_greeting, encode_hello
 from holdfast_raft.transport.handshake_rules import HandshakeRules
 from holdfast_raft.transport.link import Link
-from holdfast_raft.transport.stream import PeerStream, dial
+from holdfast_raft.transport.stream import PeerStream, dial, locate
 
 QUERY_EPOCH: Final = (1 << 64) - 1
 """The epoch of a hello that only asks. No link has it, and older versions refuse it immediately."""
@@ -29,6 +29,9 @@ LIVENESS_STEPS: Final = 100
 LIVENESS_STEP_SECONDS: Final = 0.02
 """A first process without any input for so many steps is frozen or disconnected, because a live one sends
 something every second. Counting steps instead of time excludes stalls of this process."""
+
+LOOKUP_SECONDS: Final = 6.0
+"""How long to wait for a peer's address: the system asks its second name server after 5 s."""
 
 CONNECT_SECONDS: Final = 1.0
 """Time limit for connecting to a peer. A host that is down does not even refuse."""
@@ -79,8 +82,10 @@ async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodby
     """
     stream: PeerStream | None = None
     try:
+        async with asyncio.timeout(LOOKUP_SECONDS):
+            ips = await locate(address, rules.resolve)
         async with asyncio.timeout(CONNECT_SECONDS):
-            stream = await dial(address, "control", rules.tls)
+            stream = await dial(address, ips, "control", rules.tls)
         stream.write(encode_hello(rules.greeting(QUERY_EPOCH, peer)))
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             answer = decode_greeting(await stream.first_envelope())

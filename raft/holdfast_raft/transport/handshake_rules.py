@@ -18,12 +18,13 @@ from typing import Protocol
 
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello
+from holdfast_raft.transport.stream import Resolver, unresolved
 from holdfast_raft.transport.tls import Certificate, PeerTls
 
 log = logging.getLogger(__name__)
 
 HANDSHAKE_SECONDS = 3.0
-"""Time limit for connecting and for both hellos."""
+"""Time limit for connecting and for both hellos. The lookup of a name comes before it."""
 
 BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX = 1.0
@@ -82,6 +83,7 @@ class HandshakeRules:
         clock: Clock,
         tls: PeerTls | None = None,
         met_other_cluster: Callable[[str, int, int], None] = lambda *_: None,
+        resolve: Resolver = unresolved,
     ) -> None:
         """hello: of this node. peers: addresses by node id; may change later.
 
@@ -90,6 +92,7 @@ class HandshakeRules:
         self._met_other_cluster = met_other_cluster
         self.hello = hello
         self.tls = tls
+        self.resolve = resolve
         self._peers = peers
         self._known = known
         self._clock = clock

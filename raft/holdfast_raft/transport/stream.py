@@ -17,11 +17,12 @@ Invariant: complete envelopes are delivered in order, none twice, and none after
 from __future__ import annotations
 
 import asyncio
+import random
 import select
 import socket
 import ssl
 import struct
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, cast
 
 from holdfast_raft.transport.handshake_codec import WireError
@@ -289,13 +290,32 @@ class PeerStream(asyncio.Protocol):
         self._first_envelope.exception()
 
 
-async def dial(address: str, lane: str, tls: PeerTls | None) -> PeerStream:
-    """Connects to HOST:PORT. Raises OSError."""
+Resolver = Callable[[str], Awaitable[Sequence[str]]]
+"""Returns the IP addresses of a host, at least one. Raises socket.gaierror."""
+
+
+async def unresolved(host: str) -> Sequence[str]:
+    """The Resolver that leaves the lookup to the event loop, within the time limit for connecting."""
+    return (host,)
+
+
+async def locate(address: str, resolve: Resolver) -> list[str]:
+    """The IP addresses for HOST:PORT. Their order is random, so a silent one does not spoil every attempt."""
+    ips = await resolve(address.rpartition(":")[0].strip("[]"))
+    return random.sample(ips, len(ips))
+
+
+async def dial(address: str, ips: Sequence[str], lane: str, tls: PeerTls | None) -> PeerStream:
+    """Connects to HOST:PORT, at the first of the host's IP addresses that accepts. Raises OSError."""
     host, _, port = address.rpartition(":")
-    host = host.strip("[]")
-    _, stream = await asyncio.get_running_loop().create_connection(
-        lambda: PeerStream(lane, tls=tls, host=host.rstrip(".")), host, int(port)
-    )
+    try:
+        _, stream = await asyncio.get_running_loop().create_connection(
+            lambda: PeerStream(lane, tls=tls, host=host.strip("[]").rstrip(".")), ips[0], int(port)
+        )
+    except OSError:
+        if not ips[1:]:
+            raise
+        return await dial(address, ips[1:], lane, tls)
     return stream
 
 

@@ -28,7 +28,7 @@ from holdfast_raft.transport.handshake_codec import Goodbye, Hello
 from holdfast_raft.transport.handshake_rules import HANDSHAKE_SECONDS, HandshakeRules, KnownNodes
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
 from holdfast_raft.transport.messages import PeerMessage
-from holdfast_raft.transport.stream import PeerStream
+from holdfast_raft.transport.stream import PeerStream, Resolver, unresolved
 from holdfast_raft.transport.tls import PeerTls
 
 log = logging.getLogger(__name__)
@@ -87,6 +87,7 @@ class TcpTransport:
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
         tls: PeerTls | None = None,
+        resolve: Resolver = unresolved,
         control_bytes_max: int = CONTROL_BYTES_MAX,
         bulk_bytes_max: int = BULK_BYTES_MAX,
     ) -> None:
@@ -99,6 +100,7 @@ class TcpTransport:
             loop: the event loop for all connections.
             clock: its wall clock determines the epochs.
             tls: this node's certificates; None: plaintext.
+            resolve: looks up the host names of peers.
             control_bytes_max: limit for the queue of a control lane.
             bulk_bytes_max: limit for the queue of a bulk lane.
         """
@@ -109,7 +111,9 @@ class TcpTransport:
         self._peers: dict[int, str] = {}  # addresses by node id
         self.former_peers: set[str] = set()
         """Addresses of nodes that a recovery has given up. They may have recovered a cluster of their own."""
-        self._rules = HandshakeRules(hello, self._peers, known_nodes, clock, tls, listener.met_other_cluster)
+        self._rules = HandshakeRules(
+            hello, self._peers, known_nodes, clock, tls, listener.met_other_cluster, resolve
+        )
         self._acceptor = Acceptor(self._rules, self)
         self._receiver: Receiver = _NoReceiver()
         self._links: dict[int, Link] = {}

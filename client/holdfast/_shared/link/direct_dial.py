@@ -7,6 +7,7 @@ address that a node names may lead to another one.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import random
 from typing import Any, Final, NamedTuple
@@ -74,10 +75,14 @@ class DirectDialer:
         context, name = self._channels.direct_tls(target.host)
         loop, connection = asyncio.get_running_loop(), DirectConnection()
         try:
+            hosts = await self._channels.lookups.addresses(target.host)
             async with dial_slots.slots_of(f"{target.host}:{target.port}"), asyncio.timeout(DIAL_S):
-                await loop.create_connection(
-                    lambda: connection, target.host, target.port, ssl=context, server_hostname=name
-                )
+                for host in hosts:
+                    with contextlib.suppress(*(() if host == hosts[-1] else (OSError,))):
+                        await loop.create_connection(
+                            lambda: connection, host, target.port, ssl=context, server_hostname=name
+                        )
+                        break
                 for message in target.greeting:
                     await connection.write(message)
                 target.check(await connection.read())

@@ -2,7 +2,8 @@
 
 A channel keeps the certificates that it was made with, and repeats a failed DNS lookup only after minutes. So
 the pool replaces a channel when the certificate files have changed, or when it fails to reach a host name.
-Calls on the old channel continue for DRAIN_S.
+Calls on the old channel continue for DRAIN_S. While lookups are slow or fail, a channel that has to connect
+gets the last IP addresses in place of the name.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import grpc
 
 from holdfast._shared.network import failures
 from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.lookups import Lookups
 
 DRAIN_S: Final = 30.0
 LOOKUP_S: Final = 1.0
@@ -36,6 +38,7 @@ class _Open(NamedTuple):
     channel: Any  # the stubs of grpc.aio require serializers; without one, bytes are sent as they are
     credentials: Credentials | None
     since: float
+    fallback: tuple[str, ...]  # the IP addresses that it uses in place of its name
 
 
 class ChannelPool:
@@ -45,6 +48,7 @@ class ChannelPool:
         self, options: Sequence[tuple[str, Any]], credentials: Callable[[], Credentials] | None = None
     ) -> None:
         """credentials: returns the present ones; None: plaintext."""
+        self.lookups = Lookups()
         self._options = (*_OPTIONS, *options)
         self._credentials = credentials
         self._open: dict[str, _Open] = {}
@@ -56,20 +60,27 @@ class ChannelPool:
     def channel(self, address: str, server_name: str | None = None) -> Any:
         """The channel to an address. server_name: what its certificate must name, if not its host."""
         credentials, known = self._credentials() if self._credentials else None, self._open.get(address)
+        is_current = known is not None and known.credentials is credentials
+        if known is not None and is_current and known.channel.get_state() is grpc.ChannelConnectivity.READY:
+            return known.channel
+        host, _, port = address.rpartition(":")
+        fallback = self.lookups.fallback(host)
         if known is not None:
-            if known.credentials is credentials and not _is_stuck(address, known):
+            if is_current and set(known.fallback) == set(fallback) and not _is_stuck(address, known):
                 return known.channel
             task = asyncio.ensure_future(known.channel.close(DRAIN_S))
             self._draining[task] = known.channel
             task.add_done_callback(self._draining.pop)
+        target = _target(fallback, port) if fallback else address
+        options = (*self._options, ("grpc.default_authority", address)) if fallback else self._options
         if credentials is None or address.startswith("unix:"):
-            channel = grpc.aio.insecure_channel(address, self._options)
+            channel = grpc.aio.insecure_channel(target, options)
         else:
             ca, cert, key = credentials.pem
             name = server_name or credentials.server_name
-            options = (*self._options, ("grpc.ssl_target_name_override", name)) if name else self._options
-            channel = grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(ca, key, cert), options)
-        self._open[address] = _Open(channel, credentials, time.monotonic())
+            options = (*self._options, ("grpc.ssl_target_name_override", name)) if name else options
+            channel = grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca, key, cert), options)
+        self._open[address] = _Open(channel, credentials, time.monotonic(), fallback)
         return channel
 
     async def diagnose(self, address: str, failure: str = "") -> str:
@@ -79,7 +90,7 @@ class ChannelPool:
             return ""
         if known.channel.get_state() is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return ""
-        return await failures.diagnose(address, known.credentials)
+        return await failures.diagnose(address, known.credentials, *known.fallback[:1])
 
     def addresses(self) -> set[str]:
         """The addresses that have a channel."""
@@ -99,6 +110,11 @@ class ChannelPool:
             task.cancel()
         await asyncio.gather(*self._draining, return_exceptions=True)
         await asyncio.gather(*(channel.close() for channel in channels))
+
+
+def _target(addresses: Sequence[str], port: str) -> str:
+    """A target of gRPC has addresses of one family, so those of IPv4 are mapped to IPv6."""
+    return "ipv6:" + ",".join(f"[{each if ':' in each else '::ffff:' + each}]:{port}" for each in addresses)
 
 
 def _is_stuck(address: str, known: _Open) -> bool:

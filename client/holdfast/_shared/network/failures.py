@@ -75,8 +75,11 @@ def _verification(problem: ssl.SSLCertVerificationError) -> str:
     return f"cannot be verified: {problem.verify_message}"
 
 
-async def diagnose(address: str, credentials: Credentials | None) -> str:
-    """Why TLS prevents a gRPC connection to the address. '': it does not, or the node does not answer."""
+async def diagnose(address: str, credentials: Credentials | None, ip: str = "") -> str:
+    """Why TLS prevents a gRPC connection to the address. '': it does not, or the node does not answer.
+
+    ip: the address of its host, if it is known.
+    """
     host, _, port = address.rpartition(":")
     host = host.rpartition("/")[2].strip("[]")
     context = credentials.client_context if credentials is not None else _trusting_context()
@@ -87,7 +90,9 @@ async def diagnose(address: str, credentials: Credentials | None) -> str:
     protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: writers.append(writer))
     try:
         async with asyncio.timeout(PROBE_S):
-            await loop.create_connection(lambda: protocol, host, int(port), ssl=context, server_hostname=name)
+            await loop.create_connection(
+                lambda: protocol, ip or host, int(port), ssl=context, server_hostname=name
+            )
             return await _after_handshake(reader, writers[0], credentials)
     except ssl.SSLError as problem:
         return explain(problem) if credentials is not None else ""

@@ -8,12 +8,13 @@ from types import SimpleNamespace
 import pytest
 from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
 from holdfast._shared.network.failures import diagnose
+from holdfast._shared.network.lookups import Lookups
 
 from tests.certificates import Certificates
 
 
 def dial(port, context):
-    channels = SimpleNamespace(direct_tls=lambda host: (context, host))
+    channels = SimpleNamespace(direct_tls=lambda host: (context, host), lookups=Lookups())
     return DirectDialer(channels).dial(DirectTarget("127.0.0.1", port, (b"a", b"b"), ("test", 1, 1)))
 
 

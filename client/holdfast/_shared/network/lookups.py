@@ -1,0 +1,129 @@
+"""Looks up host names, so that a slow or silent name server does not keep connections from being made.
+
+If the first name server is down, the system asks the second after 5 s. That is longer than any time limit for
+connecting. So a lookup runs outside those limits, and while lookups are slow or fail, the last addresses are
+used. Only the answer that the name does not exist ends them (as in RFC 8767).
+
+Invariant: a name has at most one lookup at a time, in a thread of its own. A lookup cannot be cancelled, so
+repeated ones would fill the executor of the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import re
+import socket
+import threading
+import time
+from collections.abc import Iterable
+from concurrent.futures import Future
+from typing import Final
+
+log = logging.getLogger("holdfast")
+
+SLOW_S: Final = 0.5
+"""With earlier addresses at hand, nobody waits longer for a lookup."""
+FRESH_S: Final = 0.5
+"""A name is not looked up again within this time."""
+NAMES_MAX: Final = 1024
+"""Beyond this, the name that was first used is forgotten."""
+
+# unix: what stands before the path of a socket.
+_NAME: Final = re.compile(r"(?!localhost$|unix$|[0-9.]+$)[\w.-]+")
+
+
+class _Name:
+    """What is known of one name. Only the thread of its lookup changes the results."""
+
+    def __init__(self, host: str) -> None:
+        self.addresses: tuple[str, ...] = ()
+        self.failure = (socket.EAI_AGAIN, "no answer yet")
+        self.trouble = ""  # of the latest lookup
+        self._host = host
+        self._start()
+
+    def refresh(self) -> None:
+        if self.lookup.done() and time.monotonic() - self._since > FRESH_S:
+            self._start()
+
+    @property
+    def is_unreliable(self) -> bool:
+        return bool(self.trouble) or (not self.lookup.done() and time.monotonic() - self._since > SLOW_S)
+
+    def _start(self) -> None:
+        lookup: Future[None] = Future()
+        lookup.set_running_or_notify_cancel()  # so one who stops waiting does not cancel it for the others
+        self._since = time.monotonic()  # the start of the running lookup, or the end of the last
+        threading.Thread(target=self._look_up, args=(lookup,), name="holdfast-lookup", daemon=True).start()
+        self.lookup = lookup
+
+    def _look_up(self, lookup: Future[None]) -> None:
+        trouble = ""
+        try:
+            found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
+            self.addresses = tuple(dict.fromkeys(str(info[4][0]) for info in found))
+        except UnicodeError:
+            self.failure = socket.EAI_NONAME, "not a valid name"
+        except OSError as problem:
+            self.failure = problem.errno or socket.EAI_FAIL, problem.strerror or str(problem)
+            if problem.errno == socket.EAI_NONAME:
+                self.addresses = ()
+            elif self.addresses:
+                trouble = "failed"
+        seconds, self._since = time.monotonic() - self._since, time.monotonic()
+        trouble = trouble or ("slow" if seconds > SLOW_S else "")
+        if trouble and trouble != self.trouble:
+            log.warning(
+                "dns.lookup_%s host=%s seconds=%.1f: check the name servers; the last address is %s",
+                trouble, self._host, seconds, ", ".join(self.addresses) or "unknown",
+            )  # fmt: skip
+        self.trouble = trouble
+        lookup.set_result(None)
+
+
+class Lookups:
+    """See the module docstring."""
+
+    def __init__(self) -> None:
+        self._names: dict[str, _Name] = {}
+
+    async def addresses(self, host: str) -> tuple[str, ...]:
+        """The IP addresses of a host. Only a name without earlier ones waits long. Raises socket.gaierror."""
+        name = self._refreshed(host)
+        if name is None:
+            return (host,)
+        if not (name.lookup.done() or (name.addresses and name.is_unreliable)):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(SLOW_S if name.addresses else None):
+                    await asyncio.wrap_future(name.lookup)
+        if addresses := name.addresses:
+            return addresses
+        raise socket.gaierror(*name.failure)
+
+    async def wait_for(self, address: str, timeout_s: float | None = None) -> None:
+        """Waits for the host of HOST:PORT before a call with little time. That call reports a failure."""
+        with contextlib.suppress(OSError):  # includes TimeoutError
+            async with asyncio.timeout(timeout_s):
+                await self.addresses(address.rpartition(":")[0])
+
+    def fallback(self, host: str) -> tuple[str, ...]:
+        """For gRPC, which looks up names itself: the last addresses while lookups are slow or fail."""
+        name = self._refreshed(host)
+        return name.addresses if name is not None and name.is_unreliable else ()
+
+    def prepare(self, addresses: Iterable[str]) -> None:
+        """Looks up the new hosts among these HOST:PORT, in case name servers fail before they are needed."""
+        for host in {address.rpartition(":")[0] for address in addresses} - self._names.keys():
+            self._refreshed(host)
+
+    def _refreshed(self, host: str) -> _Name | None:
+        """None: the host needs no name server."""
+        if host in self._names:
+            self._names[host].refresh()
+        elif _NAME.fullmatch(host):
+            if len(self._names) >= NAMES_MAX:
+                del self._names[next(iter(self._names))]
+            self._names[host] = _Name(host)
+        return self._names.get(host)
