@@ -128,6 +128,10 @@ def node(
     """
     suffix = f"-{number}" if number else ""
     _print(options, [_issue(folder, stem or f"node{suffix}", NODE_NAME + suffix, hosts, days, replace)])
+    if invalid := [host for host in hosts if "_" in host]:
+        note(
+            f"Java refuses host names with '_', as in {invalid[0]}: give its clients another name of the node"
+        )
 
 
 @click.argument("name")

@@ -33,6 +33,14 @@ def test_a_ca_is_retired_only_after_its_certificates_were_renewed():
     assert me["issuer"] == node["issuer"] == ca["name"]
 
 
+def test_a_host_name_with_an_underscore_gets_a_warning():
+    """Compose makes such names, and only some clients refuse them."""
+    result = certs("node cache_1")
+
+    assert result.exit_code == 0
+    assert "Java refuses host names with '_', as in cache_1" in result.stderr
+
+
 def test_keys_are_private_and_no_certificate_outlives_its_ca():
     """Its date would promise too much."""
     assert {file.stat().st_mode & 0o777 for file in Path("certs").glob("*.key")} == {0o600}
