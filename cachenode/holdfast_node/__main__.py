@@ -1,7 +1,8 @@
 """Runs one node: `python -m holdfast_node --config FILE`, or `--join ADDRESS ...` without a file.
 
-Exit status: 0 after a normal shutdown, 1 if the node cannot start (the reason is on standard error), 2 for
-wrong usage. HOLDFAST_* variables override the file, and flags override both.
+Exit status: 0 after a normal shutdown, 1 if the node cannot start or continue (the reason is on standard
+error), 2 for wrong usage, 71 without memory, 74 after a failure of the disk. HOLDFAST_* variables override
+the file, and flags override both.
 
 SIGTERM and SIGINT work from the first moment. Their handlers are installed before the server is imported,
 because process 1 of a container has no default handlers.
@@ -54,6 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Imported after the handlers are installed, because it takes a large part of a second.
     from holdfast_node import host, logs
     from holdfast_node.config import ConfigError, load, processes
+    from holdfast_node.monitoring import memory
     from holdfast_node.server import StartRefusedError
 
     gc.freeze()
@@ -62,6 +64,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         config = load(options.config, os.environ, flags)
         logs.set_up(config.log_level, config.log_format)
+        memory.end_when_exhausted()
         if config.processes > 1 or options.process:
             nodes = processes.of_host(config)
             if not options.process:

@@ -7,6 +7,7 @@
     access.table     this node's copy of users, roles and tokens
     recovery         the latest recovery in which this node took part, or by which it was given up
     admin.sock       with TLS: whoever connects to it is an administrator
+    restarted        when the node last ended because a replica had stopped
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint
     backup.times     when the latest backups have finished; a hint
@@ -497,8 +498,9 @@ def _make(
         "shape": shape,
     }
     _write_durably(path / NODE, document)
-    # The directory's own name must survive power loss too.
-    _sync_folder(path.parent)
+    for folder in path.resolve().parents:  # their names must survive power loss too; any may be new
+        if os.access(folder, os.R_OK | os.W_OK):
+            _sync_folder(folder)
     return document
 
 

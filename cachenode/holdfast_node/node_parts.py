@@ -38,7 +38,7 @@ from holdfast_node.data_directory import (
 )
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import PEER_PORT_ABOVE
-from holdfast_node.monitoring import health
+from holdfast_node.monitoring import health, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.pages import Page
 from holdfast_node.monitoring.spare_cpu import SpareCpu
@@ -105,6 +105,7 @@ class NodeParts:
         """
         self.config = config
         self.displaced: DirectoryRefusedError | None = None
+        self.restart_reason = ""  # why it shuts down by itself
         self._stopping = stopping
         self._stack = stack
         self._loop = asyncio.get_running_loop()
@@ -254,7 +255,10 @@ class NodeParts:
             call_proof=self._forwarder.proof,
             insecure=bool(config.exposed()),
         )
-        return TcpTransport(hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls)
+        resolve = self._forwarder.lookups.addresses
+        return TcpTransport(
+            hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls, resolve=resolve
+        )
 
     # ---- tcp.PeerListener -------------------------------------------------------------
 
@@ -373,14 +377,27 @@ class NodeParts:
         self._show_pages()
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
-        background += [self._access_sync.run(), self._access_sync.keep_stored()]
+        background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         for work in background:
-            self._stack.push_async_callback(_cancelled, self._loop.create_task(work))
+            task = self._loop.create_task(work)
+            task.add_done_callback(_log_failure)
+            self._stack.push_async_callback(_cancelled, task)
         self._transport.start()
         self._core.start()
         self._driver.wake_soon()
+
+    async def _watch_replicas(self) -> None:
+        replicas = stopped_replicas.StoppedReplicas(
+            self.config.node, self._driver.groups, self._driver.is_connected, self.config.data_dir
+        )
+        while not self._stopping.is_set():
+            if why := replicas.check():
+                log.error("node.replica_stopped: %s", why)
+                self.restart_reason = why
+                self._stopping.set()
+            await asyncio.sleep(stopped_replicas.CHECK_S)
 
     async def serve(self) -> None:
         """Opens the ports for clients. This is the last step, so every client that connects is served."""
@@ -390,7 +407,7 @@ class NodeParts:
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
         placement = PlacementService(context, self._node, self._core, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
-        for_devices = [*devices.methods(), *health_service.methods(self._health)]
+        for_devices = devices.methods()
         methods = [
             *for_devices,
             *self._cache.methods(),
@@ -401,7 +418,11 @@ class NodeParts:
             *recovery.methods(),
             *reflection.methods(),
         ]
-        handlers = Handlers(context, config, methods), Handlers(context, config, for_devices)
+        checks = health_service.methods(self._health, methods)
+        handlers = (
+            Handlers(context, config, methods + checks),
+            Handlers(context, config, for_devices + checks),
+        )
         for part in (devices, recovery, *handlers, self._server):
             self._stack.push_async_callback(part.close)
         self._server.open(*handlers, partial(self._cache.stream, is_direct=True))
@@ -462,6 +483,11 @@ class NodeParts:
         self._context.closing = True
         # Waiting calls fail now; their responses are sent while the gRPC server stops.
         self._driver.close()
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and task.exception() is not None:
+        log.error("node.task_failed: please report it, and restart the node", exc_info=task.exception())
 
 
 async def _cancelled(task: asyncio.Task[None]) -> None:

@@ -25,6 +25,7 @@ from holdfast_node.access.gate import Gate
 from holdfast_node.config import Config
 from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
+from holdfast_node.monitoring import memory
 from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.monitoring.differences import Differences
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
@@ -231,12 +232,15 @@ class NodeStats:
             "placement_quorum": float(self._placement_has_quorum()),
             "placement_replicas": len(self._core.addresses.placement),
             "placement_replicas_connected": self._placement_connected(),
+            "replicas_stopped": sum(bool(group.stopped) for group in self._driver.groups.values()),
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
             "auth_enabled": float(self._gate.enabled),
             "auth_stale": float(self._gate.is_stale),
         }
+        if use := memory.nearest_limit():
+            figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
         if self._tls is not None:
             figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
             figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))

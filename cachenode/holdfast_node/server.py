@@ -81,7 +81,7 @@ async def run(
         fatal: called when the disk has failed. By default the process ends.
 
     Raises:
-        StartRefusedError: the node cannot start, or another process runs with its identity.
+        StartRefusedError: the node cannot start or needs a restart, or another process has its identity.
     """
     if not __debug__:
         raise StartRefusedError("python -O removes checks that this program relies on; start it without -O")
@@ -109,6 +109,8 @@ async def run(
         log.info("node.closing node=%d", config.node)
         await server.retire()
     log.info("node.closed node=%d", config.node)
+    if server.restart_reason:
+        raise StartRefusedError(server.restart_reason)
 
 
 @contextlib.contextmanager

@@ -250,6 +250,7 @@ def test_http_pages(cluster: ProcessCluster) -> None:
     request = urllib.request.Request(f"http://{node.http}/metrics", method="HEAD")
     with urllib.request.urlopen(request, timeout=5) as answer:
         assert answer.status == 200
+        assert answer.headers.get_param("version") == "0.0.4"
 
 
 def refused_for_want_of_a_quorum(call: Callable[[], object]) -> bool:

@@ -1,14 +1,14 @@
 """The health of a node, for probes, load balancers and people.
 
-- Alive: the process should be kept running. False only if a replica has stopped because of a defect.
+- Alive: the process answers. Where a restart helps, it ends by itself (stopped_replicas.py, memory.py).
 - Ready: the node serves all of its replicas. Each has a leader confirmed by a majority and has applied its
   log. Only the placement group may lack a majority, if the node has shards and knows the rights.
 
 A node without a quorum, or one that still loads its data, is alive but not ready; a restart would not help. A
 node without replicas is ready once its cluster has contacted it.
 
-The gRPC health service reports the node as a whole (''), each service of holdfast.v1 by name, and each shard
-as "shard/<group>". A shard that has been split, merged or moved away is unknown.
+The gRPC health service reports the node as a whole (''), and each shard as "shard/<group>". A shard that has
+been split, merged or moved away is unknown.
 """
 
 from __future__ import annotations
@@ -27,9 +27,6 @@ log = logging.getLogger(__name__)
 # (docs/design/state-machine.md#time).
 CLOCK_OFFSET_MS_MAX = 500
 INTERVAL_S = 0.5
-
-SERVICES = ("holdfast.v1.Cache", "holdfast.v1.Watch", "holdfast.v1.Placement")
-"""Names that load balancers, Kubernetes and gRPC clients check. Each is SERVING when the node is ready."""
 
 
 class ReplicaFacts(NamedTuple):
@@ -85,7 +82,6 @@ class Health(NamedTuple):
 def assess(facts: NodeFacts) -> Health:
     """Derives the health of a node from its state."""
     problems = []
-    alive = True
     ready = not facts.closing
     if facts.closing:
         problems.append("the node is shutting down")
@@ -96,7 +92,7 @@ def assess(facts: NodeFacts) -> Health:
         )
     for replica in facts.replicas:
         if replica.stopped:
-            alive = ready = False
+            ready = False
             problems.append(f"shard/{replica.group} has stopped: {replica.stopped}")
         elif replica.is_placement and not replica.has_quorum:
             ready &= facts.knows_rights and any(not other.is_placement for other in facts.replicas)
@@ -112,12 +108,12 @@ def assess(facts: NodeFacts) -> Health:
         problems.append("the node has no shards, and its cluster has not contacted it yet")
     if abs(facts.clock_offset_ms) > CLOCK_OFFSET_MS_MAX:
         problems.append(f"the wall clock is {facts.clock_offset_ms} ms off the nodes' median")
-    return Health(alive, ready, (*problems, *facts.warnings))
+    return Health(True, ready, (*problems, *facts.warnings))
 
 
 def serving(facts: NodeFacts) -> dict[str, bool]:
     """Status of every name of the gRPC health service. True: SERVING."""
-    names = dict.fromkeys(("", *SERVICES), assess(facts).ready)
+    names = {"": assess(facts).ready}
     for replica in facts.replicas:
         names[f"shard/{replica.group}"] = replica.serves and not facts.closing
     return names

@@ -21,7 +21,7 @@ from prometheus_client.core import (
     HistogramMetricFamily,
     Metric,
 )
-from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
 _SECONDS = (
@@ -145,6 +145,19 @@ METRICS: tuple[Described, ...] = (
         "When the latest backup of the whole cluster finished. 0: this node knows of none.",
     ),
     Described("holdfast_backup_partial_timestamp_seconds", "gauge", (), "The same for a backup with -n."),
+    Described("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
+    Described(
+        "holdfast_memory_limit_bytes",
+        "gauge",
+        (),
+        "The memory limit that is nearest to being reached: of the process, a control group or the machine.",
+    ),
+    Described(
+        "holdfast_memory_used_bytes",
+        "gauge",
+        (),
+        "Memory that counts towards this limit, without cached files.",
+    ),
     Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
     Described("holdfast_insecure", "gauge", (), "1 if this node accepts plaintext from other machines."),
     Described(
@@ -300,8 +313,8 @@ class Metrics(Collector):
 
     @property
     def content_type(self) -> str:
-        """Content type of the page."""
-        return CONTENT_TYPE_LATEST
+        """Content type of the page. The library's names version 1.0.0, which older scrapers do not know."""
+        return "text/plain; version=0.0.4; charset=utf-8"
 
     def exposition(self) -> bytes:
         """The page /metrics."""

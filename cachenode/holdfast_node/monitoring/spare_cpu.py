@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path, PurePosixPath
 
 _IDLE, _IOWAIT = 4, 5
 """Columns of /proc/stat."""
-_Reader = Callable[[Path, PurePosixPath], tuple[float, float] | None]
 
 
 class SpareCpu:
@@ -50,21 +49,24 @@ class SpareCpu:
 
     def _quotas(self, now: float) -> Iterator[tuple[object, float]]:
         """Each control group with a quota, and a count of seconds that grows by its unused quota."""
-        for group, read in self._groups():
+        for group, version in control_groups(self._root, "cpu"):
+            read = _version_1 if version == 1 else _version_2
             # Absent: the group has no CPU controller, or is not mounted under this name in a container.
             with contextlib.suppress(FileNotFoundError):
                 if limit := read(self._root / "sys/fs/cgroup", group):
                     cores, used_s = limit
                     yield (group, cores), cores * now - used_s
 
-    def _groups(self) -> Iterator[tuple[PurePosixPath, _Reader]]:
-        with contextlib.suppress(FileNotFoundError):
-            for line in (self._root / "proc/self/cgroup").read_text().splitlines():
-                _, controllers, path = line.split(":", 2)
-                if not controllers or "cpu" in controllers.split(","):
-                    own = PurePosixPath(path.lstrip("/"))
-                    for group in (own, *own.parents):
-                        yield group, _version_1 if controllers else _version_2
+
+def control_groups(root: Path, controller: str) -> Iterator[tuple[PurePosixPath, int]]:
+    """The control groups of this process and those above them, each with its version."""
+    with contextlib.suppress(FileNotFoundError):
+        for line in (root / "proc/self/cgroup").read_text().splitlines():
+            _, controllers, path = line.split(":", 2)
+            if not controllers or controller in controllers.split(","):
+                own = PurePosixPath(path.lstrip("/"))
+                for group in (own, *own.parents):
+                    yield group, 1 if controllers else 2
 
 
 def _version_1(mount: Path, group: PurePosixPath) -> tuple[float, float] | None:

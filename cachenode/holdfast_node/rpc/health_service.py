@@ -6,6 +6,7 @@ name, Check answers NOT_FOUND and Watch SERVICE_UNKNOWN, as the protocol require
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from grpc_health.v1 import health_pb2
@@ -18,18 +19,22 @@ _Response = health_pb2.HealthCheckResponse
 _STATUSES = {True: _Response.SERVING, False: _Response.NOT_SERVING, None: _Response.SERVICE_UNKNOWN}
 
 
-def methods(health: HealthReporter) -> list[Method]:
-    """What the ports serve."""
+def methods(health: HealthReporter, others: Iterable[Method]) -> list[Method]:
+    """What the ports serve. others: the other methods of the node; their services have the node's status."""
+    services = {"grpc.health.v1.Health", *(method.path.split("/")[1] for method in others)}
+
+    def status_of(name: str) -> Any:
+        return _STATUSES[health.statuses.get("" if name in services else name)]
 
     async def check(request: Any, _: Call) -> Any:
-        if request.service not in health.statuses:
+        if (status := status_of(request.service)) == _Response.SERVICE_UNKNOWN:
             raise StatusError(Code.NOT_FOUND, f"no service {request.service!r:.200} here")
-        return _Response(status=_STATUSES[health.statuses[request.service]])
+        return _Response(status=status)
 
     async def watch(request: Any, call: Call) -> None:
         sent = None
         while True:
-            changed, status = health.changed, _STATUSES[health.statuses.get(request.service)]
+            changed, status = health.changed, status_of(request.service)
             if status != sent:
                 await call.send(_Response(status=status))
                 sent = status

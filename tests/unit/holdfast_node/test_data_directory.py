@@ -36,6 +36,15 @@ def refusal(path: Path, **change: Any) -> str:
     return str(caught.value)
 
 
+def test_every_new_folder_is_made_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A folder's name is stored in its parent, so each parent is synced."""
+    synced = set()
+    monkeypatch.setattr("os.fsync", lambda handle: synced.add(os.fstat(handle).st_ino))
+
+    with opened(tmp_path / "a/b/c", init=True):
+        assert {(tmp_path / name).stat().st_ino for name in ("", "a", "a/b", "a/b/c")} <= synced
+
+
 def test_the_identity_survives_a_restart(tmp_path: Path) -> None:
     """A directory keeps its incarnation, with or without init."""
     with opened(tmp_path / "d", init=True) as directory:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import hashlib
+import itertools
 import json
 import logging
 import shutil
@@ -19,9 +20,11 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from grpc_reflection.v1alpha import reflection_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node.config import Config
 from holdfast_node.monitoring.metrics import METRICS
 from holdfast_node.network.server import check_free
+from holdfast_node.rpc import reflection
 from holdfast_node.server import StartRefusedError, run
 from holdfast_raft.platform.file_disk import FileDisk, RealFile
 from prometheus_client.parser import text_string_to_metric_families
@@ -113,6 +116,60 @@ def test_the_health_service_answers_per_shard(tmp_path: Path) -> None:
 
             assert caught.value.code() is grpc.StatusCode.NOT_FOUND
 
+    asyncio.run(main())
+
+
+def test_every_service_has_a_health_status_on_each_port(tmp_path: Path) -> None:
+    """Kubernetes and the health check of gRPC clients name a service."""
+    ours = ("Cache", "Watch", "Devices", "Placement", "Access", "Backup")
+    names = [f"holdfast.v1.{name}" for name in ours]
+    names += ["grpc.health.v1.Health", reflection.SERVICE, reflection.OLD_SERVICE]
+
+    async def main() -> None:
+        config = config_of(tmp_path, device_port=free_ports(1)[0])
+        async with (
+            one_node(config) as port,
+            grpc.aio.insecure_channel(f"127.0.0.1:{config.device_port}") as other,
+        ):
+            for stub, name in itertools.product((HealthStub(port), HealthStub(other)), names):
+                request = health_pb2.HealthCheckRequest(service=name)
+                watch = stub.Watch(request)
+                while (status := (await watch.read()).status) == health_pb2.HealthCheckResponse.NOT_SERVING:
+                    pass
+                watch.cancel()
+                assert status == (await stub.Check(request)).status == health_pb2.HealthCheckResponse.SERVING
+
+    asyncio.run(main())
+
+
+def test_a_stopped_replica_restarts_its_node_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the same fault after the restart, the node stays and reports it. Without it, the shard serves."""
+    config = config_of(tmp_path)
+
+    def fail(*_: object) -> None:
+        raise ValueError("a fault")
+
+    async def main() -> None:
+        ready = asyncio.Event()
+        node = asyncio.create_task(run(config, ready=ready.set, stop=asyncio.Event()))
+        await ready.wait()
+        async with grpc.aio.insecure_channel(config.address) as channel:
+            await led(channel)
+        with monkeypatch.context() as patched:
+            patched.setattr("holdfast_node.shard.shard.Shard.apply", fail)
+            async with grpc.aio.insecure_channel(config.address) as channel:
+                with pytest.raises(grpc.aio.AioRpcError):
+                    await CacheStub(channel).Put(pb.PutRequest(key=pb.Key(key_text="k"), value_text="v"))
+            with pytest.raises(StartRefusedError, match=r"shard/2 has stopped.*a fault"):
+                await asyncio.wait_for(node, 30)
+            async with one_node(config):
+                while "holdfast_replicas_stopped 1.0" not in (await fetch(config, "/metrics"))[1]:
+                    pass
+                assert [(await fetch(config, path))[0] for path in ("/healthz", "/readyz")] == [200, 503]
+        async with one_node(config) as channel:
+            await led(channel)
+
+    monkeypatch.setattr("holdfast_node.monitoring.stopped_replicas.CHECK_S", 0.02)
     asyncio.run(main())
 
 

@@ -69,11 +69,14 @@ _NOT_AFTER_TAG, _GET_TAG = 0x18, 0x42
 
 
 def decode_operation(data: bytes, units: Units | None = None) -> Op:
-    """Decodes and validates one holdfast.v1.Operation. Raises DecodeError only."""
+    """Decodes and validates one holdfast.v1.Operation. Raises DecodeError, or MemoryError."""
     _check_size(data)
     try:
         message = _parse(data)
     except WireError:
+        # Protobuf 5 and 6 report a lack of memory in the same way. This replica would then refuse a write
+        # that the others apply. So raise MemoryError unless there is more memory than any parse needs.
+        bytes(32 * len(data) + (64 << 10))
         raise DecodeError("", "the bytes are not a holdfast.v1.Operation") from None
     return _decode(message, data, units)
 

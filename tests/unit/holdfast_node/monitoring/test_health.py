@@ -10,9 +10,7 @@ from typing import Any
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2
-from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast_node.monitoring.health import (
-    SERVICES,
     HealthReporter,
     NodeFacts,
     ReplicaFacts,
@@ -24,7 +22,7 @@ from holdfast_node.monitoring.health import (
 from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.rpc import health_service
 
-NODE_NOT_SERVING = dict.fromkeys(("", *SERVICES), False)
+NODE_NOT_SERVING = {"": False}
 GOOD = NodeFacts((ReplicaFacts(2, True, ""), ReplicaFacts(3, True, "")), 0, False, False)
 
 
@@ -41,11 +39,11 @@ def test_without_a_quorum_a_node_is_alive_but_not_ready() -> None:
     assert "shard/2" in verdict.problems[0]
 
 
-def test_a_stopped_replica_makes_the_node_not_alive() -> None:
-    """The problem names the reason, and the liveness probe fails."""
+def test_a_node_with_a_stopped_replica_is_alive_but_not_ready() -> None:
+    """An entry that stops all replicas must not make a liveness probe restart all nodes for ever."""
     verdict = assess(GOOD._replace(replicas=(ReplicaFacts(2, True, "entry of kind 9"),)))
 
-    assert not verdict.alive
+    assert (verdict.alive, verdict.ready) == (True, False)
     assert "entry of kind 9" in verdict.problems[0]
 
 
@@ -65,23 +63,11 @@ def test_a_wrong_clock_is_reported_but_the_node_stays_ready() -> None:
 
 
 def test_a_shard_serves_only_with_a_proven_quorum() -> None:
-    """The node and its services are SERVING only if every shard is."""
+    """The node is SERVING only if every shard is."""
     facts = GOOD._replace(replicas=(ReplicaFacts(2, True, ""), ReplicaFacts(3, False, "")))
 
     assert serving(facts) == {**NODE_NOT_SERVING, "shard/2": True, "shard/3": False}
     assert serving(GOOD._replace(closing=True)) == {**NODE_NOT_SERVING, "shard/2": False, "shard/3": False}
-
-
-def test_each_service_has_its_own_status() -> None:
-    """Kubernetes and the health check of gRPC clients name a service."""
-    names = {
-        file.services_by_name[name].full_name
-        for file in (cache_pb2.DESCRIPTOR, placement_pb2.DESCRIPTOR)
-        for name in file.services_by_name
-    }
-
-    assert names == set(SERVICES)
-    assert {name: serving(GOOD)[name] for name in names} == dict.fromkeys(names, True)
 
 
 def test_a_replica_that_still_applies_its_log_is_not_ready() -> None:
@@ -131,7 +117,7 @@ def test_only_changes_are_reported() -> None:
     facts = [GOOD]
     reporter = HealthReporter(lambda: facts[0])
     reporter.report()
-    assert reporter.statuses == dict.fromkeys(("", *SERVICES, "shard/2", "shard/3"), True)
+    assert reporter.statuses == dict.fromkeys(("", "shard/2", "shard/3"), True)
     changed = reporter.changed
 
     reporter.report()
@@ -154,7 +140,7 @@ class Service:
     def __init__(self) -> None:
         self._facts = GOOD
         self._reporter = HealthReporter(lambda: self._facts)
-        methods = health_service.methods(self._reporter)
+        methods = health_service.methods(self._reporter, ())
         self._handlers = {method.path.rpartition("/")[2]: method.serve for method in methods}
         self.sent: asyncio.Queue[bytes] = asyncio.Queue()
 

@@ -1,0 +1,101 @@
+"""The nearest memory limit, from files like those of Linux, and the end of a process without memory."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+from holdfast_node.monitoring.memory import EXIT_OUT_OF_MEMORY, nearest_limit
+
+from tests.unit.holdfast_node.monitoring.test_spare_cpu import write
+
+MACHINE = {"proc/meminfo": "MemTotal: 100 kB\nMemFree: 1 kB\nMemAvailable: 90 kB"}
+V1, V2 = "sys/fs/cgroup/memory", "sys/fs/cgroup"
+UNIT = {"proc/self/cgroup": "0::/slice/unit", f"{V2}/slice/unit/memory.stat": "anon 50\nfile 40"}
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({}, (10 << 10, 100 << 10)),
+        (UNIT | {f"{V2}/slice/unit/memory.max": "max"}, (10 << 10, 100 << 10)),
+        (UNIT | {f"{V2}/slice/unit/memory.max": 100}, (50, 100)),
+        (UNIT | {f"{V2}/slice/unit/memory.max": 100, f"{V2}/slice/unit/memory.high": 80}, (50, 80)),
+        (UNIT | {f"{V2}/slice/memory.max": 200, f"{V2}/slice/memory.stat": "anon 190"}, (190, 200)),
+        (  # both versions are mounted, and a container sees its own group as the root
+            {
+                "proc/self/cgroup": "4:memory:/pods/one\n0::/pods/one",
+                f"{V1}/memory.limit_in_bytes": 100,
+                f"{V1}/memory.stat": "rss 1\ntotal_cache 30\ntotal_rss 60",
+            },
+            (60, 100),
+        ),
+    ],
+)
+def test_the_limit_that_is_most_used_is_reported(tmp_path, files, expected):
+    """Cached files do not count, because the kernel drops them first."""
+    write(tmp_path, MACHINE | files)
+
+    assert nearest_limit(tmp_path) == expected
+
+
+def test_a_system_that_does_not_tell_has_no_figure(tmp_path):
+    """The other metrics are still served."""
+    assert nearest_limit(tmp_path) is None
+
+
+PROGRAM = """
+import asyncio, resource, sys, threading
+from holdfast_node import logs
+from holdfast_node.monitoring import memory
+logs.set_up("error", "text")
+memory.end_when_exhausted()
+if sys.argv[1] == "limited":
+    resource.setrlimit(resource.RLIMIT_DATA, (200 << 20,) * 2)
+    assert memory.nearest_limit()
+fail = lambda: bytearray(1 << 60)
+if sys.argv[2] == "thread":
+    threading.Thread(target=fail).start()
+else:
+    loop = asyncio.new_event_loop()
+    loop.call_soon(fail)
+    loop.run_until_complete(asyncio.sleep(0))
+"""
+
+
+@pytest.mark.parametrize(
+    ("memory", "where", "status"),
+    [
+        ("limited", "loop", EXIT_OUT_OF_MEMORY),
+        ("limited", "thread", EXIT_OUT_OF_MEMORY),
+        ("ample", "loop", 0),
+    ],
+)
+def test_a_failed_allocation_ends_the_process_if_memory_is_short(memory, where, status):
+    """An absurd one alone does not, or a single request could end every node."""
+    ended = subprocess.run(
+        [sys.executable, "-c", PROGRAM, memory, where],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
+
+    assert ended.returncode == status, ended.stderr
+    assert ("node.out_of_memory" if status else "MemoryError") in ended.stderr
+
+
+def test_a_parse_that_fails_while_memory_is_short_is_no_verdict_on_the_operation():
+    """Older versions of protobuf do not tell the two apart, and replicas must not differ."""
+    program = """
+import resource
+from holdfast_node.cache.encoding.operations import decode_operation
+data = b"\\xff" * (1 << 20)
+resource.setrlimit(resource.RLIMIT_DATA, (1 << 20,) * 2)
+try:
+    decode_operation(data)
+except MemoryError:
+    pass
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
