@@ -3,12 +3,15 @@
 # The rules expect the scrape job `holdfast`, and targets with the label `cluster`, as in
 # docs/operations/monitoring.md. Nodes do not export it: a node that is down exports nothing, and its alert
 # must name the cluster too.
+#
+# Nodes are scraped at different moments, and the last sample of a silent node counts until its next scrape has
+# failed: up to 25 s. So a rule that compares nodes waits for a minute.
 groups:
   - name: holdfast
     rules:
       - alert: HoldfastClusterDown
         expr: sum by (cluster) (up{job="holdfast"}) == 0
-        for: 15s
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "No node of cluster {{ $labels.cluster }} answers"
@@ -32,16 +35,21 @@ groups:
           action: "One node may be down without loss; a second one stops writes. Look at its log, start it again."
       - alert: HoldfastShardWithoutLeader
         # The second part finds shards whose nodes are all down: nobody reports a leader of theirs, not even 0.
-        # A shard that ended while its nodes were up is no such shard.
+        # A shard has ended if a node answered without it. Followers also prove a leader that is not scraped.
         expr: >-
           sum by (cluster, shard) (holdfast_shard_leading) == 0
+          unless max by (cluster, shard) (holdfast_shard_quorum unless on (cluster, instance) up{job="holdfast"} == 0) == 1
           or group by (cluster, shard) (
             last_over_time(holdfast_shard_leading[1h]) and on (cluster, instance) up{job="holdfast"} == 0
           )
           unless group by (cluster, shard) (
             last_over_time(holdfast_shard_leading[1h]) and on (cluster, instance) up{job="holdfast"} == 1
           )
-        for: 5s
+          unless group by (cluster, shard) (last_over_time((
+            holdfast_shard_leading offset 15s unless holdfast_shard_leading
+            and on (cluster, instance) up{job="holdfast"} == 1
+          )[1h:15s]))
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} has no leader: no writes, no linearizable reads"
@@ -55,8 +63,9 @@ groups:
           summary: "The placement group of cluster {{ $labels.cluster }} has no majority: no replica is replaced, no right is revoked"
           action: "holdfast cluster health; start its nodes. If they are lost for good: holdfast recover plan."
       - alert: HoldfastShardTwoLeaders
-        expr: sum by (cluster, shard) (holdfast_shard_leading) > 1
-        for: 10s
+        # unless: after a restart of Prometheus, the last samples of a node that is down count for 5 minutes.
+        expr: sum by (cluster, shard) (holdfast_shard_leading unless on (cluster, instance) up{job="holdfast"} == 0) > 1
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Two nodes say they lead shard {{ $labels.shard }} of cluster {{ $labels.cluster }} for longer than an election takes"
@@ -82,6 +91,20 @@ groups:
         annotations:
           summary: "The replicas of shard {{ $labels.shard }} of cluster {{ $labels.cluster }} have not been compared for hours"
           action: "holdfast cluster check compares them now, or names the replica that does not answer."
+      - alert: HoldfastReplicaStopped
+        expr: holdfast_replicas_stopped > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} of cluster {{ $labels.cluster }} has stopped, and no restart has cured it"
+          action: "holdfast cluster health names the shard and the cause."
+      - alert: HoldfastMemoryNearlyFull
+        expr: holdfast_memory_used_bytes / holdfast_memory_limit_bytes > 0.85
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 85 % of the memory available to {{ $labels.instance }} of cluster {{ $labels.cluster }} is used"
+          action: "Raise the limit or add nodes. At the limit the process ends, and the other replicas may be as full."
       - alert: HoldfastLeaderChurn
         expr: max by (cluster, shard) (increase(holdfast_shard_leader_changes_total[10m])) > 5
         labels: {severity: warning}
@@ -148,8 +171,10 @@ groups:
           summary: "The certificate of {{ $labels.instance }} of cluster {{ $labels.cluster }}, or its CA, expires within 14 days"
           action: "holdfast certs renew; install the files. No restart is needed."
       - alert: HoldfastCertificateExpiresNow
-        # last_over_time: scrapes fail once it has expired.
-        expr: last_over_time(holdfast_tls_expiry_timestamp_seconds[1h]) - time() < 2 * 86400
+        # last_over_time: scrapes fail once it has expired. unless: the target is gone, as is a replaced pod.
+        expr: >-
+          last_over_time(holdfast_tls_expiry_timestamp_seconds[1h]) - time() < 2 * 86400
+          unless on (cluster, instance) (last_over_time(up{job="holdfast"}[1h]) unless up{job="holdfast"})
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.instance }} of cluster {{ $labels.cluster }}, or its CA, expires within 2 days or has expired"

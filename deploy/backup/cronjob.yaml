@@ -30,7 +30,7 @@ spec:
               command: [holdfast, backup, create, "s3://BUCKET/holdfast", --keep, "14", --timeout, 1m,
                         --key-file, /etc/holdfast/tls/backup.secret]
               env:
-                - {name: HOLDFAST_ENDPOINTS, value: "holdfast.holdfast.svc:7400"}
+                - {name: HOLDFAST_ENDPOINTS, value: "holdfast.holdfast.svc:7400,holdfast-nodes.holdfast.svc:7400"}
                 - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
                 - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/backup.crt}
                 - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/backup.key}

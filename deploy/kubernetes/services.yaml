@@ -1,4 +1,5 @@
 # Gives each pod its name. Pods need each other to become ready, so the names must resolve before that.
+# Also the second endpoint of clients: without a majority no pod is ready, but reads of level ANY work.
 apiVersion: v1
 kind: Service
 metadata:

@@ -7,7 +7,9 @@ spec:
   replicas: 3
   ordinals: {start: 1}  # as node ids do
   podManagementPolicy: Parallel  # no pod becomes ready alone
-  minReadySeconds: 10
+  # With Parallel, a rolling update stops a pod even while another is down. roll.sh replaces the pods instead.
+  updateStrategy: {type: OnDelete}
+  minReadySeconds: 10  # the pause of roll.sh after each pod
   selector:
     matchLabels: {app.kubernetes.io/name: holdfast}
   template:

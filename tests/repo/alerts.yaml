@@ -37,6 +37,10 @@ tests:
       - {series: 'holdfast_insecure{cluster="blue", instance="n1"}', values: "0x80 1x39"}
       - {series: 'holdfast_auth_stale{cluster="blue", instance="n1"}', values: "0x118 1x1"}
       - {series: 'holdfast_audit_failing{cluster="blue", instance="n1"}', values: "0x120"}
+      - {series: 'holdfast_memory_used_bytes{cluster="blue", instance="n1"}', values: "84x120"}
+      - {series: 'holdfast_memory_limit_bytes{cluster="blue", instance="n1"}', values: "100x120"}
+      # A restart cures a replica.
+      - {series: 'holdfast_replicas_stopped{cluster="blue", instance="n1"}', values: "0x114 1x3 0x1"}
       # Many stalls, none above 0.5 s.
       - {series: 'holdfast_loop_stall_seconds_count{cluster="blue", instance="n1"}', values: "0+5x120"}
       - {series: 'holdfast_loop_stall_seconds_bucket{cluster="blue", instance="n1", le="0.5"}', values: "0+5x120"}
@@ -72,7 +76,7 @@ tests:
       - {series: 'holdfast_shard_leading{cluster="green", instance="m1", shard="2"}', values: "1x41"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
-        eval_time: 6m
+        eval_time: 7m
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastClusterDown", alertstate="firing", severity="critical", cluster="blue"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastNodeDown", alertstate="firing", severity="warning", cluster="blue", instance="n1", job="holdfast"}', value: 1}
@@ -88,7 +92,7 @@ tests:
       - {series: 'holdfast_shard_leading{cluster="blue", instance="n2", shard="3"}', values: "1x41"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
-        eval_time: 6m
+        eval_time: 7m
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastNodeDown", alertstate="firing", severity="warning", cluster="blue", instance="n1", job="holdfast"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastShardWithoutLeader", alertstate="firing", severity="critical", cluster="blue", shard="2"}', value: 1}
@@ -105,6 +109,65 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastShardWithoutLeader", alertstate="firing", severity="critical", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastShardTwoLeaders", alertstate="firing", severity="critical", cluster="blue", shard="3"}', value: 1}
+
+  - name: no critical alert when a leader hangs, or a leadership moves between two scrapes
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n1", shard="2"}', values: "1x12 stale"}
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n2", shard="2"}', values: "0x10 1x30"}
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n3", shard="3"}', values: "1x10 0x30"}
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n2", shard="3"}', values: "0x12 1x30"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])
+        eval_time: 10m
+
+  - name: no critical alert when a single node restarts
+    interval: 15s
+    input_series:
+      - {series: 'up{job="holdfast", cluster="blue", instance="n1"}', values: "1x10 0 0 1x30"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])
+        eval_time: 10m
+
+  - name: no critical alert for samples that a restart of Prometheus has left
+    interval: 15s
+    input_series:
+      - {series: 'up{job="holdfast", cluster="blue", instance="n1"}', values: "1x10 0x30"}
+      - {series: 'up{job="holdfast", cluster="blue", instance="n2"}', values: "1x41"}
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n1", shard="2"}', values: "1x10"}
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n2", shard="2"}', values: "0x10 1x30"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])
+        eval_time: 10m
+
+  - name: no critical alert when only the leader is not scraped
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n2", shard="2"}', values: "0x40"}
+      - {series: 'holdfast_shard_quorum{cluster="blue", instance="n2", shard="2"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])
+        eval_time: 10m
+
+  - name: no critical alert when a drained node is stopped
+    interval: 15s
+    input_series:
+      - {series: 'up{job="holdfast", cluster="blue", instance="n1"}', values: "1x11 0x30"}
+      - {series: 'up{job="holdfast", cluster="blue", instance="n2"}', values: "1x41"}
+      - {series: 'holdfast_shard_leading{cluster="blue", instance="n1", shard="2"}', values: "1x10 stale"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])
+        eval_time: 10m
+
+  - name: no critical alert for the certificate of a pod that was replaced
+    interval: 15s
+    input_series:
+      - {series: 'up{job="holdfast", cluster="blue", instance="n1"}', values: "1x10 stale"}
+      - {series: 'up{job="holdfast", cluster="blue", instance="n2"}', values: "1x41"}
+      - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "173100x10 stale"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])
+        eval_time: 10m
 
   - name: a cluster has disappeared from the scrape configuration
     interval: 15s
@@ -131,10 +194,15 @@ tests:
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.6x60"}
       - {series: 'holdfast_loop_stall_seconds_count{cluster="blue", instance="n1"}', values: "0+2x60"}
       - {series: 'holdfast_loop_stall_seconds_bucket{cluster="blue", instance="n1", le="0.5"}', values: "0+1x60"}
+      - {series: 'holdfast_memory_used_bytes{cluster="blue", instance="n1"}', values: "86x60"}
+      - {series: 'holdfast_memory_limit_bytes{cluster="blue", instance="n1"}', values: "100x60"}
+      - {series: 'holdfast_replicas_stopped{cluster="blue", instance="n1"}', values: "1x60"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 12m
         exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastMemoryNearlyFull", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastReplicaStopped", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastLeaderChurn", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastReplicaLagging", alertstate="firing", severity="warning", cluster="blue", instance="n1", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastSlowSync", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}

@@ -165,6 +165,13 @@ def test_alerts_fire_as_their_cases_say():
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def test_systemd_never_gives_a_node_up():
+    """Neither after an end by SIGHUP, nor if its address is missing for a while after the boot."""
+    lines = (DEPLOY / "holdfast.service").read_text().splitlines()
+
+    assert {"Restart=always", "StartLimitIntervalSec=0"} <= set(lines)
+
+
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 @pytest.mark.parametrize("name", ["holdfast.service", "backup/holdfast-backup.service"])
 def test_the_unit_file_is_accepted_by_systemd(name, tmp_path):

@@ -57,6 +57,25 @@ def test_services_and_budget_select_the_pods():
     assert "publishNotReadyAddresses" not in CLIENTS["spec"]
 
 
+def test_only_evictions_stop_pods():
+    """The controller's rolling update ignores the budget, and with `Parallel` also pods that are down."""
+    assert STATEFUL_SET["spec"]["podManagementPolicy"] == "Parallel"  # or a cold start waits for ever
+    assert STATEFUL_SET["spec"]["updateStrategy"] == {"type": "OnDelete"}
+    assert BUDGET["spec"]["maxUnavailable"] == 1
+
+
+def test_clients_find_pods_that_are_not_ready():
+    """The guide and the backup name both services, and the certificate has both names."""
+    names = [f"{service['metadata']['name']}.{DOMAIN}" for service in (CLIENTS, HEADLESS)]
+    endpoints = ",".join(f"{name}:7400" for name in names)
+    guide = (ROOT / "docs/operations/kubernetes.md").read_text()
+    (issue,) = (line for line in guide.splitlines() if "holdfast certs node" in line)
+
+    assert endpoints in guide
+    assert endpoints in (ROOT / "deploy/backup/cronjob.yaml").read_text()
+    assert set(names) <= set(issue.split())
+
+
 def config_of(pod, is_first_start, home):
     """Runs the pod's command with a `holdfast` that prints what it is given, and loads that."""
     program = home / "holdfast"
