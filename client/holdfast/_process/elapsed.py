@@ -1,24 +1,30 @@
 """A monotonic clock that includes the time in which the machine was suspended.
 
-Sessions use it to follow the clocks of groups (group_clocks.py), which continue while this machine is
-suspended. `time.monotonic`, used for deadlines, stops during a suspension on Linux.
+Leases, the near cache and the clocks of groups (group_clocks.py) need it: the cluster continues meanwhile.
+`time.monotonic`, used for deadlines, stops during a suspension on Linux and macOS.
 """
 
 from __future__ import annotations
 
 import time
 
-if hasattr(time, "CLOCK_BOOTTIME"):
+if not hasattr(time, "clock_gettime"):  # Windows
+
+    def elapsed_ms() -> float:
+        """QueryPerformanceCounter, in ms. Before Python 3.13, `time.monotonic` moves in steps of 16 ms."""
+        return 1000 * time.perf_counter()
+
+else:
+    # The raw clock of macOS is mach_continuous_time. That of Linux stops.
+    _CLOCK = next(
+        getattr(time, name)
+        for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC")
+        if hasattr(time, name)
+    )
 
     def elapsed_ms() -> float:
         """Monotonic time in ms, including suspended time."""
-        return 1000 * time.clock_gettime(time.CLOCK_BOOTTIME)
-
-else:
-
-    def elapsed_ms() -> float:
-        """Monotonic time in ms. This system does not report suspended time."""
-        return 1000 * time.monotonic()
+        return 1000 * time.clock_gettime(_CLOCK)
 
 
 def wall_ahead_ms() -> float:
