@@ -23,7 +23,7 @@ from typing import Any, Self
 import grpc
 import grpc.aio
 from holdfast._shared import retry
-from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.channel_pool import ChannelPool, keepalive
 from holdfast._shared.network.channels import refusal_of
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
@@ -42,6 +42,7 @@ _TLS_FAILED = "cannot be connected to: "
 
 CHANNEL_OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    *keepalive(timeout_ms=15_000),  # on a slow link, a ping waits behind the pages of a backup
     # A command that polls keeps its connections. gRPC's usual pauses between attempts grow from 1 s to
     # 2 minutes, so the command would find a restarted node late.
     ("grpc.initial_reconnect_backoff_ms", 100),

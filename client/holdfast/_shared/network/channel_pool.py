@@ -34,6 +34,17 @@ _NOT_REACHED: Final = re.compile(
 )
 
 
+def keepalive(timeout_ms: int) -> tuple[tuple[str, int], ...]:
+    """Options that ping after 10 s of silence, and end a connection whose peer does not answer in time."""
+    return (
+        ("grpc.keepalive_time_ms", 10_000),
+        ("grpc.keepalive_timeout_ms", timeout_ms),  # in fact the wait for the peer's kernel
+        ("grpc.http2.ping_timeout_ms", timeout_ms),  # not documented; the default is a minute
+        ("grpc.keepalive_permit_without_calls", 1),
+        ("grpc.http2.max_pings_without_data", 0),
+    )
+
+
 class _Open(NamedTuple):
     channel: Any  # the stubs of grpc.aio require serializers; without one, bytes are sent as they are
     credentials: Credentials | None

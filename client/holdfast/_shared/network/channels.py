@@ -1,8 +1,6 @@
 """gRPC channels, one for each address, and the calls that the SDK makes on them.
 
 Messages are passed as bytes; `wire.py` encodes and decodes them.
-
-Nodes must allow keepalive pings at this rate (`grpc.http2.min_recv_ping_interval_without_data_ms`).
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ import grpc
 from grpc import aio
 
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.channel_pool import ChannelPool, keepalive
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX, OPENING
 from holdfast._shared.protocol import wire
@@ -27,10 +25,7 @@ from holdfast.v1 import types_pb2
 OPTIONS: Final = (
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.keepalive_permit_without_calls", 1),
-    ("grpc.http2.max_pings_without_data", 0),
+    *keepalive(timeout_ms=5_000),
     # The session has its own pauses between attempts. gRPC's default of 1 s is longer than an election.
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 1_000),  # in fact the timeout of a connection attempt

@@ -30,6 +30,7 @@ _TCP_OPTIONS: Final = {
     "TCP_NODELAY": 1,
     # As gRPC's keepalives do, these end a connection about ten seconds after the other host is gone.
     "TCP_KEEPIDLE": 5,
+    "TCP_KEEPALIVE": 5,  # its name on macOS
     "TCP_KEEPINTVL": 1,
     "TCP_KEEPCNT": 5,
     "TCP_NOTSENT_LOWAT": 64 << 10,
