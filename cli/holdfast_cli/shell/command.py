@@ -45,8 +45,8 @@ def shell(
 ) -> None:
     """Runs commands at a prompt, over one connection.
 
-    `use NAMESPACE` changes the namespace, `help` lists the commands. Ctrl-C ends a command, not the shell. If
-    stdin is not a terminal, it is read as a script.
+    `use NAMESPACE` changes the namespace, `help` lists the commands. Ctrl-C ends a command, not the shell.
+    Pasted lines run in turn, until one fails. If stdin is not a terminal, it is read as a script.
 
     The history of the prompt is kept in ~/.local/state/holdfast/history, which only you can read. A line
     that starts with a space is left out.

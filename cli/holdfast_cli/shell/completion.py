@@ -74,7 +74,7 @@ class ShellCompleter(Completer):
         self, document: Document, complete_event: CompleteEvent
     ) -> AsyncGenerator[Completion, None]:
         """Called when the user presses Tab."""
-        line = document.text_before_cursor
+        line = document.current_line_before_cursor
         words, last = split_line(line)
         if words[:1] == ["holdfast"]:
             del words[0]

@@ -14,6 +14,7 @@ from typing import Final
 from prompt_toolkit.history import History
 
 from holdfast_cli.commands import note
+from holdfast_cli.shell.lines import lines_of
 
 LINES_MAX: Final = 5000
 BYTES_MAX: Final = 4 * 1024 * 1024  # a larger file is cut when a shell starts
@@ -21,8 +22,8 @@ BYTES_MAX: Final = 4 * 1024 * 1024  # a larger file is cut when a shell starts
 
 def default_file() -> Path:
     """Where the XDG specification puts it."""
-    state = os.environ.get("XDG_STATE_HOME", "")
-    folder = Path(state) if state.startswith("/") else Path("~/.local/state").expanduser()
+    state = Path(os.environ.get("XDG_STATE_HOME", ""))
+    folder = state if state.is_absolute() else Path("~/.local/state").expanduser()
     return folder / "holdfast" / "history"
 
 
@@ -48,9 +49,10 @@ class FileHistory(History):
         return [line for line in reversed(lines) if line][:LINES_MAX]
 
     def append_string(self, string: str) -> None:
-        """Called with each line that was typed."""
-        if not string.startswith(" "):
-            super().append_string(string)
+        """Called with what was typed or pasted."""
+        for line in lines_of(string):
+            if not line.startswith(" "):
+                super().append_string(line)
 
     def store_string(self, string: str) -> None:
         """Adds a line to the file."""
@@ -64,7 +66,7 @@ class FileHistory(History):
     def _append(file: Path, text: str) -> None:
         handle = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         try:
-            os.fchmod(handle, 0o600)
+            file.chmod(0o600)
             os.write(handle, text.encode("utf-8", "replace"))
         finally:
             os.close(handle)

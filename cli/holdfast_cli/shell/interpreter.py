@@ -1,15 +1,12 @@
 """Runs the lines of a shell: the commands of the command line, and `use`, `help` and `exit`.
 
-A line is split like a line of sh, without variables, patterns and pipes. A failed command prints its error,
-and the shell continues.
+A failed command prints its error, and the shell continues.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import re
-import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,10 +14,13 @@ from types import TracebackType
 from typing import Any, Final, Self, TextIO
 
 import click
+from holdfast._shared.text_files import TextFileError, TextLines
 from holdfast.types import Level
 
-from holdfast_cli.commands import EXIT_USAGE, Options, note, run
+from holdfast_cli.commands import EXIT_USAGE, CommandError, Options, note, run
+from holdfast_cli.output import count_text
 from holdfast_cli.shell.connection import SharedConnection
+from holdfast_cli.shell.lines import lines_of, words_of
 
 # Command -> why it is not for the shell.
 ELSEWHERE: Final = {
@@ -35,10 +35,6 @@ BUILT_IN: Final = {
     "help": "Lists the commands. `help get` explains one.",
     "use": "Changes the namespace of the following commands: `use sessions`.",
 }
-# JSON and Windows paths outside of quotes, in a line whose quoted parts are cut to their first character.
-_MANGLED: Final = re.compile(r'[{\[,]"|(?<!\\)\\\w')
-_QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""")
-_OPERATORS: Final = frozenset(("|", ">", ">>", "<", "&&", "||", ";", "&"))
 
 
 class Interpreter:
@@ -75,7 +71,7 @@ class Interpreter:
         with open(os.devnull) as nothing:  # noqa: PTH123 - commands must not read the rest of the script
             sys.stdin = nothing
             try:
-                for number, line in enumerate(iter(lines.readline, ""), 1):
+                for number, line in enumerate(TextLines(lines.buffer), 1):
                     code = self.run_line(line)
                     if code:
                         is_json = self._options.is_json
@@ -84,14 +80,24 @@ class Interpreter:
                         first_failure = first_failure or code
                     if self.is_over or (code and stop_on_error):
                         break
+            except TextFileError as problem:
+                raise CommandError(f"stdin: {problem}", EXIT_USAGE) from None
             finally:
                 sys.stdin = lines
         return first_failure
 
+    def run_input(self, text: str) -> None:
+        """Runs what was entered at the prompt. A pasted line may rely on those before it, such as `use`."""
+        lines = lines_of(text)
+        while lines and not self.is_over:
+            if self.run_line(lines.pop(0)) and lines:
+                note(f"{count_text(len(lines), 'more pasted line')} did not run")
+                return
+
     def run_line(self, line: str) -> int:
         """Runs one line and returns its exit code. Prints what is wrong with it."""
         try:
-            words = _split(line)
+            words = words_of(line)
         except ValueError as problem:
             note(f"Error: {problem}")
             return EXIT_USAGE
@@ -198,25 +204,3 @@ class Interpreter:
             options.endpoints, namespace=name, level=Level.ANY, timeout_s=options.timeout_s
         ) as client:
             await client.get("any key")
-
-
-def _split(line: str) -> list[str]:
-    """The words of a line; none for a comment. Raises ValueError."""
-    if line.lstrip().startswith("#"):
-        return []
-    try:
-        words = shlex.split(line)
-    except ValueError as problem:
-        text = str(problem).lower()
-        raise ValueError(f"{text}: quote the whole word, or write \\ before a single quote") from None
-    if found := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
-        lost = "backslashes" if found[0][0] == "\\" else "quotes"
-        raise ValueError(
-            f"a word would lose its {lost}: write it in single quotes, as '{{\"a\": 1}}' or 'C:\\x'"
-        )
-    if operators := _OPERATORS.intersection(_QUOTED.sub("_", line).split()):
-        operator = min(operators)
-        raise ValueError(
-            f"this shell has no {operator}: quote it, or run `holdfast ...` outside of the shell"
-        )
-    return words[1:] if words[:1] == ["holdfast"] else words

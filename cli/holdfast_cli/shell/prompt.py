@@ -8,7 +8,7 @@ import sys
 from prompt_toolkit import PromptSession
 from prompt_toolkit.shortcuts import CompleteStyle
 
-from holdfast_cli.commands import note
+from holdfast_cli.commands import CommandError, note
 from holdfast_cli.shell.completion import ShellCompleter
 from holdfast_cli.shell.history import FileHistory, default_file
 from holdfast_cli.shell.interpreter import Interpreter
@@ -33,14 +33,16 @@ def run_prompt(interpreter: Interpreter) -> None:
     note(WELCOME)
     while not interpreter.is_over:
         try:
-            line = interpreter.connection.run(
+            text = interpreter.connection.run(
                 session.prompt_async(f"{interpreter.cluster} {interpreter.namespace}> ")
             )
         except InterruptedLineError:
             continue
         except EOFError:
             return
-        interpreter.run_line(line)
+        except NotImplementedError:  # prompt_toolkit needs signal handlers on all systems but Windows
+            raise CommandError("this system cannot show a prompt: use `holdfast shell < FILE`") from None
+        interpreter.run_input(text)
         _start_line()
 
 

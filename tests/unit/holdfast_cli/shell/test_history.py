@@ -6,8 +6,9 @@ from holdfast_cli.shell import history
 from holdfast_cli.shell.history import FileHistory
 
 
-def test_the_history_is_private(tmp_path):
+def test_the_history_is_private(tmp_path, monkeypatch):
     """Only its user reads it, and a line that starts with a space is not in it."""
+    monkeypatch.delattr("os.fchmod")  # Windows has it from Python 3.13 on
     file = tmp_path / "state" / "history"
     kept = FileHistory(file)
 
@@ -40,3 +41,10 @@ def test_a_shell_without_a_writable_home_still_works(tmp_path, capsys):
 
     assert kept.get_strings() == ["get a"]
     assert "history is not kept" in capsys.readouterr().err
+
+
+def test_pasted_lines_are_kept_one_by_one(tmp_path):
+    """Joined, they would come back as one command with the words of both."""
+    FileHistory(tmp_path / "history").append_string("del a\n put password secret\ndel b")
+
+    assert list(FileHistory(tmp_path / "history").load_history_strings()) == ["del b", "del a"]

@@ -106,3 +106,20 @@ def test_help_lists_the_commands_of_the_shell(console):
     assert done.exit_code == 0
     assert {"get", "put", "use", "exit"} <= names
     assert "serve" not in names
+
+
+@pytest.mark.parametrize(("encoding", "end"), [("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")])
+def test_a_script_is_read_as_editors_save_it(console, encoding, end):
+    """Whatever the code page of the system is."""
+    done = console.run("shell", stdin=f"put küche 1{end}put bad 2{end}".encode(encoding))
+
+    assert (done.exit_code, console.run("get", "küche").stdout) == (0, "1\n")
+
+
+@pytest.mark.parametrize("script", ["put küche 1\n".encode("cp1252"), bytes(100)])
+def test_a_script_that_is_not_utf_8_is_refused(console, script):
+    """Its keys would be others than the user sees."""
+    done = console.run("shell", stdin=script)
+
+    assert (done.exit_code, done.stdout) == (2, "")
+    assert "UTF-8" in done.stderr

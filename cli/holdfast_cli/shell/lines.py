@@ -1,0 +1,45 @@
+"""Cuts text into lines and words as sh does, without variables, patterns and pipes."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Final
+
+from holdfast._shared.text_files import undecoded
+
+# JSON and Windows paths outside of quotes, in a line whose quoted parts are cut to their first character.
+_MANGLED: Final = re.compile(r'[{\[,]"|(?<!\\)\\\w')
+_QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+_OPERATORS: Final = frozenset(("|", ">", ">>", "<", "&&", "||", ";", "&"))
+_LINE: Final = re.compile(rf"[ \t]*#[^\n]*|(?:{_QUOTED.pattern}|[^\n])+", re.DOTALL)
+
+
+def lines_of(text: str) -> list[str]:
+    """The lines of pasted text that are not blank. A line continues within quotes and after a backslash."""
+    found = (line for line in _LINE.findall(text) if line.strip())
+    return [_QUOTED.sub(lambda quoted: "" if quoted[0] == "\\\n" else quoted[0], line) for line in found]
+
+
+def words_of(line: str) -> list[str]:
+    """The words of a line; none for a comment. Raises ValueError."""
+    if line.lstrip().startswith("#"):
+        return []
+    if unreadable := undecoded(line):
+        raise ValueError(unreadable)
+    try:
+        words = shlex.split(line)
+    except ValueError as problem:
+        text = str(problem).lower()
+        raise ValueError(f"{text}: quote the whole word, or write \\ before a single quote") from None
+    if found := _MANGLED.search(_QUOTED.sub(lambda quoted: quoted[0][: 1 + (quoted[0][0] == "\\")], line)):
+        lost = "backslashes" if found[0][0] == "\\" else "quotes"
+        raise ValueError(
+            f"a word would lose its {lost}: write it in single quotes, as '{{\"a\": 1}}' or 'C:\\x'"
+        )
+    if operators := _OPERATORS.intersection(_QUOTED.sub("_", line).split()):
+        operator = min(operators)
+        raise ValueError(
+            f"this shell has no {operator}: quote it, or run `holdfast ...` outside of the shell"
+        )
+    return words[1:] if words[:1] == ["holdfast"] else words
