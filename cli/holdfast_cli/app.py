@@ -25,7 +25,15 @@ from holdfast_cli.admin import cluster, namespace, node, op, plan, recover, shar
 from holdfast_cli.backup import command as backup
 from holdfast_cli.bench import command as bench
 from holdfast_cli.certs import command as certs
-from holdfast_cli.commands import EXIT_ERROR, WORDS, InterruptedCommandError, Noun, cluster_options, note
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    WORDS,
+    CommandError,
+    InterruptedCommandError,
+    Noun,
+    cluster_options,
+    note,
+)
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
 from holdfast_cli.devices import simulate
@@ -108,6 +116,10 @@ class Root(Noun):
             sys.exit(EXIT_ERROR)
         except OSError as raised:
             problem = failures.unexpected(raised)
+        except ModuleNotFoundError as raised:
+            if raised.name != "fcntl":
+                raise
+            problem = CommandError("this system cannot lock a data directory: run it on the node's machine")
         else:
             sys.exit(code)
         failures.report(problem, as_json=failures.asks_for_json(words))

@@ -15,6 +15,7 @@ from holdfast import connect
 from holdfast_chaos.cluster.layout import free_ports
 
 from tests.integration.command_line import WITHIN_S, Holdfast, Terminal, end
+from tests.integration.other_systems import imitation
 from tests.integration.process_cluster import ProcessCluster, eventually, running
 
 OK, ERROR, USAGE, REFUSED, UNKNOWN = range(5)
@@ -346,3 +347,43 @@ def test_the_shell_at_a_terminal(holdfast: Holdfast, tmp_path: Path) -> None:
 
     lines = (tmp_path / "holdfast" / "history").read_text().splitlines()
     assert lines == ["get 'terminal/lamp 1' ", "watch terminal/"]
+
+
+def test_pasted_lines_run_in_turn_until_one_fails(holdfast: Holdfast, tmp_path: Path) -> None:
+    """After a failed `use`, the next lines would change another namespace than they are meant for."""
+    pasted = "# it's two\rput pasted/a 'two\rlines'\rput pasted/b \\\r  2\ruse nowhere\rdel pasted/b\r"
+    with Terminal(holdfast, tmp_path, "shell") as terminal:
+        terminal.expect("default>")
+        terminal.type(f"\x1b[200~{pasted}\x1b[201~\r")
+        terminal.expect("1 more pasted line did not run")
+
+    assert [holdfast("get", f"pasted/{key}").out for key in "ab"] == ["two\nlines\n", "2\n"]
+
+
+ON_WINDOWS = """
+put windows/a 1 --session {0}/session
+scan windows/
+load {0}/rows.csv
+warm --database sqlite:///{0}/db --query "SELECT 'windows/c' AS name, 3 AS value" --ttl 1h --state {0}/warm
+cluster status
+namespace create windows --hashed --noevict
+device set lamp mode=eco -n windows
+simulate-devices -n windows --devices 2 --duration 100ms
+bench --count 10 --keys 10 --warmup 0 --key-prefix windows/bench/
+backup create {0}/backups
+backup restore {0}/backups -n windows --as windows-2 --dry-run
+certs ca --dir {0}/certs
+certs client app --dir {0}/certs
+context add other --endpoints 127.0.0.1:1
+"""
+
+
+def test_commands_that_use_the_system_work_on_windows(holdfast: Holdfast, tmp_path: Path) -> None:
+    """Those with files, signals or processes. Windows is imitated."""
+    holdfast.environment |= imitation("win32", tmp_path) | {"HOLDFAST_CONFIG": f"{tmp_path}/config.toml"}
+    (tmp_path / "rows.csv").write_text("key,value\nwindows/b,2\n")
+    (tmp_path / "db").touch()
+
+    done = holdfast("shell", "--stop-on-error", stdin=ON_WINDOWS.format(tmp_path))
+
+    assert done.status == OK, done.err

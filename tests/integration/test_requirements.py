@@ -5,58 +5,39 @@ The tests run processes of their own, in which parts of Python are missing as on
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import tomllib
 from importlib import metadata
+from pathlib import Path
 
 import pytest
 from holdfast_cli.server.requirements import MODULES
 
+from tests.integration.other_systems import imitation
 from tests.repo.sources import ROOT
 
-# What Python has on Unix only. The libraries are imported first: they have code of their own for each system.
-ANOTHER_SYSTEM = """
-import asyncio, http.server, multiprocessing, os, select, signal, socket, subprocess, sys, tempfile, time
-import click, click.testing, grpc.aio, rich.console, rich.live, rich.progress, rich.table
-system, *arguments = sys.argv[1:]
-sys.platform = system
-if system == "win32":
-    for name in ("fcntl", "grp", "posix", "pty", "pwd", "readline", "resource", "syslog", "termios", "tty"):
-        sys.modules[name] = None
-    for module, names in (
-        (os, "fork register_at_fork getuid geteuid getpgid killpg pread pwrite sched_getaffinity O_CLOEXEC"),
-        (signal, "SIGKILL SIGHUP SIGUSR1 SIGALRM SIGPIPE setitimer"),
-        (select, "poll epoll"),
-        (socket, "AF_UNIX"),
-        (time, "clock_gettime CLOCK_BOOTTIME CLOCK_MONOTONIC"),
-    ):
-        for name in names.split():
-            delattr(module, name)
+COMMAND = "from holdfast_cli import main; main()"
+IMPORTS = """
+import holdfast, holdfast_cli, importlib, pkgutil
+for package in (holdfast, holdfast_cli):
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if module.name.rpartition(".")[2] != "__main__":
+            getattr(importlib.import_module(module.name), "x", None)  # runs one that loads at its first use
 """
-COMMAND = ANOTHER_SYSTEM + "sys.argv = ['holdfast', *arguments]\nfrom holdfast_cli import main\nmain()"
-IMPORTS = (
-    ANOTHER_SYSTEM
-    + """
-import holdfast, importlib, pkgutil
-for module in pkgutil.walk_packages(holdfast.__path__, "holdfast."):
-    if module.name.rpartition(".")[2] != "__main__":
-        vars(importlib.import_module(module.name))
-        getattr(sys.modules[module.name], "x", None)  # runs a module that loads at its first use
-"""
-)
 
 
-def python(code: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-c", code, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+def python(code: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command, environment = [sys.executable, "-c", code, *arguments], os.environ | variables
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=60)
 
 
 @pytest.mark.parametrize("system", ["darwin", "win32"])
 @pytest.mark.parametrize("command", [["dev"], ["serve", "--join", "127.0.0.1:1"]], ids=lambda words: words[0])
-def test_nodes_refuse_other_systems_in_words(system: str, command: list[str]) -> None:
+def test_nodes_refuse_other_systems_in_words(system: str, command: list[str], tmp_path: Path) -> None:
     """The sentence names the system that was found."""
-    ended = python(COMMAND, system, *command)
+    ended = python(COMMAND, *command, **imitation(system, tmp_path))
 
     assert (ended.returncode, ended.stdout) == (1, "")
     assert ended.stderr == (
@@ -65,17 +46,27 @@ def test_nodes_refuse_other_systems_in_words(system: str, command: list[str]) ->
 
 
 @pytest.mark.parametrize("system", ["darwin", "win32"])
-def test_every_module_of_the_sdk_loads_on_other_systems(system: str) -> None:
+def test_every_module_of_the_sdk_loads_on_other_systems(system: str, tmp_path: Path) -> None:
     """So do those of the command line: one that does not would end every command."""
-    ended = python(IMPORTS, system)
+    ended = python(IMPORTS, **imitation(system, tmp_path))
 
     assert (ended.stderr, ended.returncode) == ("", 0)
+
+
+def test_a_command_for_the_files_of_a_node_refuses_windows_in_words(tmp_path: Path) -> None:
+    """It could not tell whether the node still runs."""
+    (tmp_path / "node.json").touch()
+
+    ended = python(COMMAND, "node", "reset", "--data", str(tmp_path), "--yes", **imitation("win32", tmp_path))
+
+    assert (ended.returncode, ended.stderr.count("\n")) == (1, 1)
+    assert "run it on the node's machine" in ended.stderr
 
 
 @pytest.mark.parametrize("missing", MODULES)
 def test_a_missing_extra_is_named_with_the_command_that_installs_it(missing: str) -> None:
     """Whichever of its packages is missing."""
-    ended = python(f"import sys; sys.modules[{missing!r}] = None" + COMMAND, "linux", "dev")
+    ended = python(f"import sys; sys.modules[{missing!r}] = None; {COMMAND}", "dev")
 
     assert ended.stderr == "Error: the server is not installed: pip install 'holdfast-cache[server]'\n"
 

@@ -151,15 +151,17 @@ async def _measure(load: Workers, plan: Plan) -> Timeline:
     loop = asyncio.get_running_loop()
 
     def restore_signals() -> None:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.remove_signal_handler(number)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
 
-    def stop() -> None:
+    def stop(*_: object) -> None:
         restore_signals()  # a second Ctrl-C ends the bench immediately
-        load.stop()
+        loop.call_soon_threadsafe(load.stop)
 
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, stop)
+    # Not `add_signal_handler`, which the loops of Windows lack.
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    for number in handlers:
+        signal.signal(number, stop)
     try:
         with screen.Screen(plan) as shown:
             await load.prepare(shown.filled)

@@ -17,14 +17,13 @@ from pathlib import Path
 from typing import Any
 
 from holdfast import connect
+from holdfast._shared.threads import Threads
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.bench.counts import Counts
 from holdfast_cli.bench.generator import Generator
 from holdfast_cli.bench.plan import Plan
 from holdfast_cli.commands import exit_code_of, explain
-
-LINE_BYTES_MAX = 1 << 20
 
 
 def send(kind: str, content: Any = None) -> None:
@@ -37,13 +36,15 @@ def _send_second(counts: Counts) -> None:
     send("second", counts.wire())
 
 
+def _command() -> bytes:
+    """The next line of stdin. At exit, a thread that waits for it must not hold the lock of a buffer."""
+    with open(0, "rb", buffering=0, closefd=False) as stdin:
+        return stdin.readline()
+
+
 async def work() -> None:
     """Reads the plan, connects and runs the load."""
-    commands = asyncio.StreamReader(limit=LINE_BYTES_MAX)
-    await asyncio.get_running_loop().connect_read_pipe(
-        lambda: asyncio.StreamReaderProtocol(commands), sys.stdin.buffer
-    )
-    plan = Plan.from_json((await commands.readline()).decode())
+    plan = Plan.from_json(_command().decode())
     try:
         async with connect(
             plan.endpoints,
@@ -53,18 +54,18 @@ async def work() -> None:
             tls=plan.tls,
             api_token=Path(plan.token_file) if plan.token_file else plan.api_token,
         ) as client:
-            await _run(Generator(client, plan, _send_second), plan, commands)
+            await _run(Generator(client, plan, _send_second), plan)
     except HoldfastError as problem:
         send("failed", {"sentence": explain(problem), "exit_code": exit_code_of(problem)})
 
 
-async def _run(generator: Generator, plan: Plan, commands: asyncio.StreamReader) -> None:
-    started = asyncio.Event()
+async def _run(generator: Generator, plan: Plan) -> None:
+    started, threads = asyncio.Event(), Threads()  # the loops of Windows cannot wait for stdin
 
     async def follow_commands() -> None:
-        if await commands.readline() == b"go\n":
+        if await threads.call(_command) == b"go\n":
             started.set()
-            await commands.readline()
+            await threads.call(_command)
         generator.stop()
         started.set()
 

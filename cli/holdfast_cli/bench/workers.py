@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -21,6 +22,7 @@ from holdfast_cli.commands import CommandError
 LINE_BYTES_MAX: Final = 1 << 22
 END_S: Final = 5.0
 COMMAND: Final = (sys.executable, "-P", "-m", "holdfast_cli.bench.worker")
+OWN_GROUP: Final[int] = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)  # Windows has no sessions
 
 
 class Workers:
@@ -41,7 +43,7 @@ class Workers:
         for plan in self._plans:
             process = await asyncio.create_subprocess_exec(
                 *COMMAND, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-                limit=LINE_BYTES_MAX, start_new_session=True,
+                limit=LINE_BYTES_MAX, start_new_session=True, creationflags=OWN_GROUP,
             )  # fmt: skip
             self._processes.append(process)
             self._send(process, plan.to_json())

@@ -6,6 +6,7 @@ import asyncio
 import concurrent.futures
 import queue
 import selectors
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -98,7 +99,7 @@ class LoopThread:
 
         try:
             self._submit(start)
-            task = self._wait(ended.get)
+            task = self._wait(lambda: _take(ended))
         except ClientUnusableError:
             work.close()
             raise
@@ -143,6 +144,14 @@ class LoopThread:
     def _stop_here(self) -> None:
         self._is_stopped = True
         self._loop.stop()
+
+
+def _take(items: queue.SimpleQueue[T]) -> T:
+    """Waits for an item. On Windows a signal does not end such a wait, so Ctrl-C needs pauses in it."""
+    while sys.platform == "win32":
+        with suppress(queue.Empty):
+            return items.get(timeout=0.2)
+    return items.get()
 
 
 async def _cancel_tasks() -> None:

@@ -1,9 +1,11 @@
 """The blocking client does what the asyncio client does."""
 
+import _thread
 import asyncio
 import gc
 import inspect
 import signal
+import sys
 import threading
 import warnings
 from collections.abc import Iterator
@@ -12,6 +14,7 @@ from contextlib import contextmanager
 import holdfast
 import pytest
 from holdfast import BlockingClient, Client, Level, RefusedError
+from holdfast._blocking.loop_thread import LoopThread
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 
@@ -196,3 +199,22 @@ def test_a_dropped_client_ends_its_thread(monkeypatch):
             thread.join(10)
         assert not thread.is_alive()
         assert {warning.category for warning in caught} == {ResourceWarning}
+
+
+def test_ctrl_c_ends_a_wait_on_windows(monkeypatch):
+    """There a signal wakes no thread that waits for a lock, and neither does `interrupt_main` here."""
+    has_ended = threading.Event()
+
+    async def wait_for_ever():
+        await asyncio.sleep(0.05)  # if the caller does not wait yet, the test proves less
+        _thread.interrupt_main()
+        await asyncio.sleep(20)
+        has_ended.set()
+
+    thread = LoopThread()
+    monkeypatch.setattr(sys, "platform", "win32")
+    with pytest.raises(KeyboardInterrupt):
+        thread.run(wait_for_ever())
+    thread.stop()
+
+    assert not has_ended.is_set()
