@@ -31,7 +31,8 @@ def _engine(url: str) -> Any:
         raise CommandError(f"--database needs {needs}: {problem}") from None
     except Exception:  # noqa: BLE001 - its message may show the password
         raise CommandError(
-            "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE"
+            "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or its driver is"
+            " unknown or for asyncio"
         ) from None
 
 
