@@ -22,6 +22,8 @@ test: setup ## every test, on all cores: unit, property, simulation, integration
 	$(PYTEST) $(ARGS)
 test-unit: setup ## the unit tests, on all cores
 	$(PYTEST) tests/unit $(ARGS)
+test-lowest: setup ## some of the tests, with the lowest versions that pyproject.toml permits, and with protobuf 6
+	.ci/lowest
 coverage: setup $(SAFETY) ## branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
 	$(PY) -m coverage report
@@ -81,5 +83,5 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 	@PYTHON="$(PYTHON)" .ci/venv dev
 	@touch .venv/.server $@
 
-.PHONY: help setup run test test-unit coverage check lint lint-proto types format proto docs sim sim-planted chaos \
+.PHONY: help setup run test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary example conformance

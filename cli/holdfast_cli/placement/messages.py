@@ -6,7 +6,7 @@ It imports no message class, so a module with a help page may import names from 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableSequence
 from typing import TYPE_CHECKING, Any
 
 from holdfast_cli.output import bytes_field
@@ -38,7 +38,7 @@ def json_fields(message: Any, names: str = "") -> dict[str, Any]:
             found |= bytes_field(name, value)
         elif isinstance(value, Mapping):
             found[name] = dict(sorted(value.items()))
-        elif field.is_repeated:
+        elif isinstance(value, MutableSequence):  # protobuf 5 and 7 share no way to ask the field
             found[name] = [_json_value(field, each) for each in value]
         else:
             found[name] = _json_value(field, value)

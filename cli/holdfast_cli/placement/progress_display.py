@@ -49,4 +49,5 @@ class ProgressDisplay:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._bar.stop()
+        if self._is_bar:  # rich before 14.3 would print an empty line
+            self._bar.stop()
