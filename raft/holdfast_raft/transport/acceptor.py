@@ -172,7 +172,7 @@ class Acceptor:
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", why)
             address = self._rules.hello.address
             raise _RefusedError(Goodbye(why, lasting=True, other_cluster=address, recovered_as=recovered_as))
-        is_foreign = not objection and self._rules.proof_of_other_cluster(hello)
+        is_foreign = self._rules.proof_of_other_cluster(hello)  # also if its certificate has ended
         if not objection and self._rules.is_unknown_acquaintance(hello):
             self._owner.met_unknown_node(hello)
         objection = objection or self._rules.objection(hello)

@@ -7,7 +7,7 @@ Invariants:
 - Only digests of all replicas at one index give a result. After any other answer the group is tried again.
 - Only connected nodes are asked: a node of another cluster may have the address of a missing one.
 - One batch runs at a time, and a rest in proportion to its size follows. So large data is compared less
-  often, and the cost stays at about 1 % of a core.
+  often, and the cost stays below 1 % of a core.
 
 monitoring/differences.py keeps the results.
 """
@@ -40,7 +40,7 @@ BATCH_BYTES = 8 << 20
 GROUPS_PER_S = 10
 KEYS_PER_S = 2000
 BYTES_PER_S = 2 << 20
-"""The rest after a batch is the sum of these three times: about 300 times the work of one replica."""
+"""The rest after a batch is the sum of these three times: several hundred times the work of one replica."""
 TIMEOUT_S = 600.0
 
 _Request = pb.ListReplicasRequest

@@ -114,6 +114,21 @@ def test_an_unknown_peer_is_refused_and_logged(hello, why, caplog):
     assert why in caplog.text
 
 
+def test_a_new_node_with_the_certificate_of_a_removed_one_learns_that_its_id_was_taken():
+    """Otherwise it would found a second cluster. It has proved nothing, so it is not reported here."""
+
+    async def run():
+        async with acceptor() as two:
+            rules = two.transport._rules
+            rules.hello, rules.certificate_objection = rules.hello._replace(address="b:2"), lambda *_: "ended"
+            async with Caller(two.port, epoch=5, incarnation=1001) as caller:
+                caller.bulk.write(encode_hello(caller.hello))
+                assert (await caller.refusal()).other_cluster == "b:2"
+            assert two.other_clusters == []
+
+    uvloop.run(run())
+
+
 def test_the_dialler_refuses_an_acceptor_that_is_not_admitted(caplog):
     """Both sides check the identity: the node that answers at a peer's address must be that peer."""
 
