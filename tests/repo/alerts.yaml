@@ -222,21 +222,6 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastTwoClusters", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
 
-  - name: a replica that differs, and a shard that neither its former nor its present leader has compared lately
-    interval: 5m
-    input_series:
-      - {series: 'holdfast_replica_differs_at_index{cluster="blue", instance="n1", shard="2", node="3"}', values: "1234567x160"}
-      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n1", shard="2"}', values: "0+300x160"}
-      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n2", shard="2"}', values: "60x160"}
-      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n1", shard="3"}', values: "60x160"}
-      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n2", shard="3"}', values: "0x160"}
-    promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 13h
-        exp_samples:
-          - {labels: 'ALERTS{alertname="HoldfastReplicaDiffers", alertstate="firing", severity="critical", cluster="blue", shard="2", node="3"}', value: 1}
-          - {labels: 'ALERTS{alertname="HoldfastReplicasNotCompared", alertstate="firing", severity="warning", cluster="blue", shard="3"}', value: 1}
-
   - name: certificates with 13 days, one day and no time left, unusable files, and plaintext
     interval: 15s
     input_series:

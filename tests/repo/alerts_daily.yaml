@@ -1,4 +1,4 @@
-# Cases as in alerts.yaml that last over a day. They are evaluated rarely, or they would take minutes.
+# Cases as in alerts.yaml that last many hours. They are evaluated rarely, or they would take minutes.
 rule_files: [../../deploy/prometheus-rules.yaml]
 evaluation_interval: 30m
 
@@ -18,3 +18,18 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastBackupOld", alertstate="firing", severity="warning", cluster="blue"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastBackupMissing", alertstate="firing", severity="warning", cluster="green"}', value: 1}
+
+  - name: a replica that differs, and a shard that neither its former nor its present leader has compared lately
+    interval: 30m
+    input_series:
+      - {series: 'holdfast_replica_differs_at_index{cluster="blue", instance="n1", shard="2", node="3"}', values: "1234567x28"}
+      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n1", shard="2"}', values: "0+1800x28"}
+      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n2", shard="2"}', values: "60x28"}
+      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n1", shard="3"}', values: "60x28"}
+      - {series: 'holdfast_replicas_compared_timestamp_seconds{cluster="blue", instance="n2", shard="3"}', values: "0x28"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 13h
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastReplicaDiffers", alertstate="firing", severity="critical", cluster="blue", shard="2", node="3"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastReplicasNotCompared", alertstate="firing", severity="warning", cluster="blue", shard="3"}', value: 1}
