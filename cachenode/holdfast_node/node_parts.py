@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from holdfast._shared.distribution import installed_version
@@ -55,7 +55,6 @@ from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_stats import NodeStats
 from holdfast_node.recovery.survivor import Survivor
-from holdfast_node.requests.caller import NodeProofs
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc import convert, health_service, pages, reflection
@@ -155,12 +154,13 @@ class NodeParts:
             feature_level=directory.active_level,
             incarnation=directory.cluster_incarnation,
             gate=self._gate,
-            node_proofs=NodeProofs(self._is_proof_of_node, tls.names_a_node if tls else lambda _: False),
+            is_node_proof=lambda proof: proof in self._proofs,
         )
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
+        self._follow_callers()
 
     def _open_gate(self) -> None:
         """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
@@ -185,11 +185,27 @@ class NodeParts:
             )
             self._stopping.set()
 
-    def _hellos(self) -> Iterator[Hello]:
-        return filter(None, (self._transport.last_hello(node.id) for node in self._core.addresses.nodes()))
+    def _follow_callers(self) -> None:
+        self._proofs: set[bytes] = set()
+        self._gate.listeners.add(self._review_soon)
+        self._core.metadata_listeners.add(self._review_soon)
+        self._review_callers()
 
-    def _is_proof_of_node(self, proof: bytes) -> bool:
-        return proof == self._forwarder.proof or any(hello.call_proof == proof for hello in self._hellos())
+    def _review_soon(self) -> None:
+        """Not at once: the driver may be in the middle of its turn."""
+        self._loop.call_soon(self._review_callers)
+
+    def _review_callers(self) -> None:
+        """Applies the members, their secrets and the revoked keys, also to open connections."""
+        tls, members = self._tls, {node.id: node.address for node in self._core.addresses.nodes()}
+        has_changed = tls is not None and (tls.members, tls.revoked) != (members, self._gate.revoked)
+        if tls is not None and has_changed:
+            tls.members, tls.revoked = members, self._gate.revoked
+            self._transport.check_certificates()
+        hellos = filter(None, map(self._transport.last_hello, members))
+        before, self._proofs = self._proofs, {self._forwarder.proof, *(each.call_proof for each in hellos)}
+        if has_changed or before - self._proofs:
+            self._server.review(before - self._proofs)
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -269,6 +285,7 @@ class NodeParts:
             self._core.update_addresses()
         self._core.addresses.set_peer_address(node, peer_address)
         self.peers_changed()
+        self._review_soon()
 
     def identity_taken(self, why: str) -> None:
         """Ends this process, because another one keeps the node's identity."""

@@ -22,6 +22,7 @@ from holdfast_raft.status import Role
 from holdfast_raft.transport.handshake_codec import Hello
 
 from holdfast_node.access.gate import Gate
+from holdfast_node.access.identity import Certificate
 from holdfast_node.config import Config
 from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
@@ -47,6 +48,7 @@ class Peers(Protocol):
 
     def is_connected(self, peer: int) -> bool: ...
     def last_hello(self, peer: int) -> Hello | None: ...
+    def last_certificate(self, peer: int) -> Certificate | None: ...
 
 
 class NodeStats:
@@ -103,11 +105,12 @@ class NodeStats:
             program_level=LEVEL_MAX,
             tls=config.tls_mode,
             insecure=self._is_insecure,
+            keys=self._tls.own.keys if self._tls else (),
         )
 
     def _other(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
         node = entry.id
-        hello = self._peers.last_hello(node)
+        hello, certificate = self._peers.last_hello(node), self._peers.last_certificate(node)
         is_up = self._peers.is_connected(node)
         return NodeView(
             id=node,
@@ -121,6 +124,7 @@ class NodeStats:
             program_level=hello.program_level if hello is not None else None,
             tls=(hello.tls or "off") if hello is not None else "",
             insecure=hello is not None and hello.insecure,
+            keys=certificate.keys if certificate else (),
         )
 
     async def transfer(self, group: int, to_node: int | None, timeout_s: float) -> int:

@@ -59,7 +59,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "backup": (backup, "Creates, checks and restores backups."),
     "bench": (bench, "Measures the throughput and latency of the cluster."),
     "cas": (keys, "Writes a key if its revision matches (compare-and-set)."),
-    "certs": (certs, "Makes a private CA and certificates for TLS."),
+    "certs": (certs, "Makes and revokes certificates for TLS."),
     "cluster": (cluster, "Shows and checks the whole cluster."),
     "completion": (completion, "Prints the completion script for a shell."),
     "context": (context, "Manages contexts: names for clusters."),

@@ -22,7 +22,7 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.caller import Credentials, NodeProofs
+from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc.cache import many
@@ -111,7 +111,7 @@ class Node:
             address_of=lambda node: f"node:{node}",
             feature_level=LEVEL_MAX,
             gate=Gate(_access_table()),
-            node_proofs=NodeProofs(by_secret=lambda _: True),
+            is_node_proof=lambda _: True,
         )
         self.gateway = Gateway(self.context, self)
         with mock.patch.object(many, "PASS_S", 1e6):  # it is real time, which would change the schedule

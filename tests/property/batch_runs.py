@@ -29,6 +29,7 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_chaos.workloads.unary_calls import request_of, result_of
+from holdfast_node.access.identity import Holder
 from holdfast_node.access.table import READ, WRITE
 from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.caller import Credentials
@@ -271,7 +272,7 @@ class Made(Call):
     """A call without a port."""
 
     def __init__(self, node: Node, asked: Asked) -> None:
-        caller = node.context.caller(Credentials(common_names=(asked.user,)))
+        caller = node.context.caller(Credentials(holder=Holder(asked.user)))
         super().__init__(caller, node.context.now(), asked.timeout_s)
         self.outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 

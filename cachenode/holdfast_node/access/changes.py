@@ -19,10 +19,10 @@ from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import access_pb2 as pb
 
 from holdfast_node.access import table as t
-from holdfast_node.access.table import NAMESPACE, ROLE, TOKEN, USER, AccessTable
+from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, AccessTable
 
 ROWS_MAX: Final = 20_000
-"""Users, roles and tokens together. A fleet needs none for each device: one user with `*` covers it."""
+"""Of all kinds together. A fleet needs none for each device: one user with `*` covers it."""
 TABLE_BYTES_MAX: Final = 3 << 20
 RIGHTS_MAX: Final = 100
 ROLES_MAX: Final = 32
@@ -57,8 +57,8 @@ class Change:
         after = self._table.changed(self.rows)
         if len(after.rows) > ROWS_MAX or sum(map(len, after.rows.values())) > TABLE_BYTES_MAX:
             raise _refused(
-                f"users, roles and tokens may be {ROWS_MAX} with {TABLE_BYTES_MAX} bytes together:"
-                " delete some, or cover many certificates by one user with *"
+                f"users, roles, tokens and revoked keys may be {ROWS_MAX} with {TABLE_BYTES_MAX} bytes"
+                " together: delete some, or cover many certificates by one user with *"
             )
         if not after.enabled or (self.rows.keys().isdisjoint(self._table.rows) and not self._adds_user()):
             return
@@ -223,6 +223,29 @@ class Change:
         token = existing(self._table, TOKEN, request.id)
         self.rows[TOKEN + token.id] = b""
         return {"token": listed(token)}
+
+    # ---- certificates ----
+
+    def revoke_certificate(self, request: pb.RevokeCertificateRequest) -> dict[str, Any]:
+        if len(request.name.encode()) > DESCRIPTION_BYTES_MAX or not request.name.isprintable():
+            raise _invalid("name", f"may have {DESCRIPTION_BYTES_MAX} bytes of printable text")
+        found = self._table.get(REVOKED, _checked_key(request.key))
+        found = found or pb.Revocation(key=request.key, name=request.name, revoked_ms=self._now_ms)
+        self._put(REVOKED, found.key, found)
+        return {"revocation": found}
+
+    def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
+        found = self._table.get(REVOKED, _checked_key(request.key))
+        if found is None:
+            raise _invalid("key", f"{request.key} is not revoked; `holdfast certs revoked` shows all")
+        self.rows[REVOKED + found.key] = b""
+        return {"revocation": found}
+
+
+def _checked_key(key: str) -> str:
+    if not re.fullmatch("[0-9a-f]{64}", key):
+        raise _invalid("key", "must be the SHA-256 of a public key, as 64 of 0-9 a-f")
+    return key
 
 
 def existing(table: AccessTable, kind: str, name: str) -> Any:

@@ -22,7 +22,7 @@ from holdfast_node.access.rights import EVERYTHING, Grants
 from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
 
 # No user can have these names.
-NODE, LOCAL, ANONYMOUS = "(node)", "(local)", "(anonymous)"
+NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
 STALE_S: Final = 2.0
 REMEMBERED_MAX: Final = 50_000
 _USUAL: Final = pb.NamespaceAccess()
@@ -60,6 +60,7 @@ class Gate:
 
     Attributes:
         enabled: rights are on.
+        revoked: the keys of certificates that are shut out, also while rights are off.
         is_active: operations need a look at the gate at all.
         heard_at: when the placement leader last confirmed the table, in monotonic seconds.
         listeners: called when rights may have changed, also by time.
@@ -83,6 +84,7 @@ class Gate:
     def _use(self, table: AccessTable) -> None:
         self.table = table
         self.enabled = table.enabled
+        self.revoked = table.revoked_keys()
         self.restore: Any = table.get(RESTORE)
         self._settings = {found.name: found for found in table.each(NAMESPACE)}
         is_recording = any(s.audit_writes or s.keep_authors for s in self._settings.values())
@@ -116,6 +118,8 @@ class Gate:
     def _by_name(self, name: str) -> Identity:
         if name in (NODE, LOCAL):
             return Identity(name, EVERYTHING)
+        if name == JOINING:
+            return Identity(name, Grants(name, ()))
         user = self.table.user_of(name)
         if user is not None:
             return Identity(name, Grants(name, self.table.rights_of(user)))
@@ -184,7 +188,7 @@ class Gate:
     @property
     def is_stale(self) -> bool:
         """Whether a revocation may not have reached this node."""
-        return self.enabled and not self.hears_leader
+        return (self.enabled or bool(self.revoked)) and not self.hears_leader
 
     def warnings(self) -> list[str]:
         """What an operator should do something about."""

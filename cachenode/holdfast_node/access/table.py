@@ -2,6 +2,7 @@
 
     enabled          present while rights are on
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
+    revoked/KEY      holdfast.v1.Revocation, from feature level 4 on
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
     restored         the id of the last restore that has ended, and how
     recovered        holdfast_node.v1.RecoveryAttempt: the nodes that recoveries have given up
@@ -21,7 +22,7 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
 
 ENABLED, RESTORE, RESTORED, RECOVERED = "enabled", "restore", "restored", "recovered"
-USER, ROLE, TOKEN, NAMESPACE = "user/", "role/", "token/", "namespace/"
+USER, ROLE, TOKEN, NAMESPACE, REVOKED = "user/", "role/", "token/", "namespace/", "revoked/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
 ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR
 DEVICE = pb.Right.PERMISSION_DEVICE
@@ -37,7 +38,7 @@ AWAITING_RESTORE: Final = {RESTORE: backup_pb2.Restore(whole_cluster=True).Seria
 RECENT_MAX: Final = 64
 _MESSAGES: Final[dict[str, Any]] = {
     USER: pb.User, ROLE: pb.Role, TOKEN: pb.ApiToken, NAMESPACE: pb.NamespaceAccess,
-    RESTORE: backup_pb2.Restore,
+    REVOKED: pb.Revocation, RESTORE: backup_pb2.Restore,
 }  # fmt: skip
 
 Rows = Mapping[str, bytes]
@@ -74,6 +75,9 @@ class AccessTable(NamedTuple):
     @property
     def enabled(self) -> bool:
         return ENABLED in self.rows
+
+    def revoked_keys(self) -> frozenset[str]:
+        return frozenset(key.removeprefix(REVOKED) for key in self.rows if key.startswith(REVOKED))
 
     def get(self, kind: str, name: str = "") -> Any:
         """The message of a row, or None."""

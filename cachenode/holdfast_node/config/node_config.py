@@ -67,6 +67,7 @@ class TlsConfig:
     cert_file: str
     key_file: str
     ca_file: str
+    client_ca_file: str
     mode: str
     require_client_cert: bool
     node_names: tuple[str, ...]

@@ -170,6 +170,13 @@ SETTINGS: tuple[Setting, ...] = (
     Setting("tls.key_file", str, "", "Its private key (PEM), without a password."),
     Setting("tls.ca_file", str, "", "The authorities (PEM) that sign the certificates of nodes and clients."),
     Setting(
+        "tls.client_ca_file",
+        str,
+        "",
+        "The authorities (PEM) of clients, if they have their own. They cannot issue nodes, and those of"
+        " tls.ca_file then issue only nodes.",
+    ),
+    Setting(
         "tls.mode",
         str,
         "require",

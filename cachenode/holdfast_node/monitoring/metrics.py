@@ -164,7 +164,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_tls_expiry_timestamp_seconds",
         "gauge",
         (),
-        "When the certificate in use or its CA expires. Absent without TLS.",
+        "When the certificate in use, its CA or that of the clients expires. Absent without TLS.",
     ),
     Described(
         "holdfast_tls_reload_failed",

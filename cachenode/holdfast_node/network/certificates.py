@@ -1,34 +1,42 @@
-"""The certificate of a node: checks it, follows its files, and decides which others belong to nodes.
+"""The certificate of a node: checks it, follows its files, and tells the ports whose other certificates are.
 
-A certificate is that of node N if the CA has signed it, one of its names matches `tls.node_names`, and it is
-valid for the host that the node advertises. A node applies this rule to its own files before it uses them, so
-a mistake shows where it was made and never replaces files that work.
+access/identity.py has the rules. A node applies them to its own files before it uses them, so a mistake shows
+where it was made and never replaces files that work.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ipaddress
+import hashlib
 import logging
 import ssl
 import time
-from collections.abc import Callable, Sequence
-from fnmatch import fnmatchcase
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+from weakref import WeakValueDictionary
 
-from holdfast._shared.network import failures
-from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
+from holdfast._shared.network import failures, x509
+from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError, Pem
 from holdfast._shared.network.settings import Tls
 from holdfast_raft.transport.handshake_codec import Hello
-from holdfast_raft.transport.tls import Certificate, TlsSession
+from holdfast_raft.transport.tls import Chain
 
+from holdfast_node.access.gate import NODE
+from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, Trust, host_of, identify
 from holdfast_node.config import Config, ConfigError
+from holdfast_node.network import trial_handshakes
 
 log = logging.getLogger(__name__)
 
 RELOAD_S = 0.5
 WARN_S = 14 * 24 * 3600
 """Health warns so long before the certificate expires, or in the last quarter of a short life."""
+REFUSAL_LOG_S = 60
+"""Each cause of refused handshakes is logged once in this time."""
+_UNREADABLE = "is not encoded in DER, or a resumed session has outlived it: connect again, or get another one"
+_fields_of_ca = lru_cache(maxsize=64)(x509.fields_of)
 
 
 class _Loaded(NamedTuple):
@@ -36,12 +44,19 @@ class _Loaded(NamedTuple):
     for_peers: ssl.SSLContext
     for_http: ssl.SSLContext
     for_clients: ssl.SSLContext
+    trust: Trust
+    own: Certificate
     valid_from: float
     valid_until: float
+    first_to_expire: Path
 
 
 class NodeCertificates:
-    """See the module docstring. Implements holdfast_raft.transport.tls.PeerTls."""
+    """See the module docstring. Implements holdfast_raft.transport.tls.PeerTls.
+
+    Attributes:
+        members, revoked: as `identify` takes them. The node keeps them current.
+    """
 
     def __init__(self, config: Config) -> None:
         """Reads and checks the files. Raises ConfigError."""
@@ -50,34 +65,62 @@ class NodeCertificates:
         self.settings = tls = config.tls
         self.accepts_plaintext = tls.mode != "require"
         self.dials_tls = tls.mode != "allow"
+        self.members: Mapping[int, str] = {}
+        self.revoked: frozenset[str] = frozenset()
         self._loaded: _Loaded  # replaced as a whole: a thread reloads it
+        self._tried: tuple[Pem | None, str] = None, ""
+        self._in_use: WeakValueDictionary[bytes, Certificate] = WeakValueDictionary()
+        self._logged_at: dict[int, float] = {}  # by OpenSSL's code of the cause
         try:
-            self._files = CredentialFiles(Tls(tls.ca_file, tls.cert_file, tls.key_file), self._adopt)
+            files = Tls(tls.ca_file, tls.cert_file, tls.key_file)
+            self._files = CredentialFiles(files, self._adopt, tls.client_ca_file)
         except CredentialsError as problem:
             raise ConfigError(f"tls.{problem.field}_file", str(problem)) from None
 
     def _adopt(self, files: CredentialFiles, credentials: Credentials) -> None:
         """Uses new files if they pass the checks. Raises CredentialsError."""
-        name = f"the certificate {files.paths['cert']}"
+        name, pem, config = f"the certificate {files.paths['cert']}", credentials.pem, self._config
+        host = host_of(config.advertise)
         for_peers, for_http = files.context(server=True), files.context(server=True)
-        for_peers.verify_mode = ssl.CERT_REQUIRED
-        for_peers.num_tickets = 0
+        for_clients = files.context(server=True, trusts_clients=True)
+        for_clients.set_alpn_protocols(["h2"])
+        for context in (for_peers, for_clients) if self.settings.require_client_cert else (for_peers,):
+            # A resumed session would skip the check of the certificate.
+            context.verify_mode, context.num_tickets = ssl.CERT_REQUIRED, 0
+            context.options |= ssl.OP_NO_TICKET
+        trust = Trust(self.settings.node_names, _ends(pem.ca), _ends(pem.client_ca or pem.ca))
         try:
-            own = _handshake_with_itself(credentials.client_context, for_peers, _host(self._config.advertise))
+            chain = trial_handshakes.by_openssl(credentials.client_context, for_peers, host)
         except ssl.SSLError as problem:
             raise CredentialsError("cert", failures.explain(problem, name)) from None
-        if objection := self._mismatch(own, self._config.node, self._config.advertise):
-            raise CredentialsError("cert", f"{name} {objection}")
-        for_http.load_verify_locations(files.paths["cert"])  # lists the intermediates; it verifies nobody
-        until = _end_of_chain(own, for_http.get_ca_certs())
-        for_clients = files.context(server=True)
-        for_clients.set_alpn_protocols(["h2"])
-        for_clients.options |= ssl.OP_NO_RENEGOTIATION  # RFC 9113 section 9.2.1
-        if self.settings.require_client_cert:
-            # A resumed session would skip the check of the certificate.
-            for_clients.verify_mode, for_clients.num_tickets = ssl.CERT_REQUIRED, 0
-            for_clients.options |= ssl.OP_NO_TICKET
-        self._loaded = _Loaded(credentials, for_peers, for_http, for_clients, _time(own, "notBefore"), until)
+        own = _read(trust, chain)
+        if own is None or (objection := self._mismatch(own, config.node, config.advertise)):
+            raise CredentialsError("cert", f"{name} {objection if own else _UNREADABLE}")
+        ends = {"cert": min(own.valid_until, _end_above(x509.fields_of(chain.encoded[-1]), pem))}
+        if pem.client_ca and self.settings.require_client_cert:
+            ends["client_ca"] = max(trust.client_cas.values(), default=0)
+            if ends["client_ca"] < time.time():
+                raise CredentialsError("client_ca", f"{files.paths['client_ca']} has expired: renew it")
+        self._try_grpc(name, pem, for_clients, host)
+        since, first = x509.fields_of(chain.encoded[0]).valid_from, min(ends, key=ends.__getitem__)
+        self._loaded = _Loaded(
+            credentials, for_peers, for_http, for_clients, trust, own, since, ends[first], files.paths[first]
+        )
+
+    def _try_grpc(self, name: str, pem: Pem, serving: ssl.SSLContext, host: str) -> None:
+        """Raises CredentialsError. Rejected files come here twice a second, so the result is kept."""
+        try:
+            if self._tried[0] != pem:
+                self._tried = pem, trial_handshakes.by_grpc(pem, serving, host)
+        except OSError as problem:
+            raise CredentialsError("cert", f"{name} could not be tried with gRPC: {problem}") from None
+        if cause := self._tried[1]:
+            raise CredentialsError(
+                "cert",
+                f"gRPC, which nodes and the SDK use, cannot connect with {name} ({cause}): it needs CAs with"
+                " keys of RSA, P-256 or P-384, signatures with SHA-2, no name constraint on IP addresses, and"
+                " no expired certificate in the file",
+            )
 
     async def follow_files(self, changed: Callable[[], None]) -> None:
         """Uses the files again whenever they change, until it is cancelled."""
@@ -97,10 +140,9 @@ class NodeCertificates:
             logged = warning
 
     def _is_trusted_by(self, before: _Loaded) -> bool:
-        host = _host(self._config.advertise)
-        session = before.credentials.client_context, self.http_context(), host
+        host = host_of(self._config.advertise)
         try:
-            _handshake_with_itself(*session)
+            trial_handshakes.by_openssl(before.credentials.client_context, self.http_context(), host)
         except ssl.SSLError:
             return False
         return True
@@ -109,7 +151,7 @@ class NodeCertificates:
 
     @property
     def valid_until(self) -> float:
-        """When the certificate in use or its CA expires, in seconds since 1970."""
+        """When the certificate in use, its CA or that of the clients expires, in seconds since 1970."""
         return self._loaded.valid_until
 
     @property
@@ -120,14 +162,16 @@ class NodeCertificates:
     def warnings(self) -> list[str]:
         """What an operator should do something about."""
         unused = self.reload_problem and f"the new certificate files are not in use: {self.reload_problem}"
-        return [text for text in (self._expiry_warning(), unused) if text]
+        revoked = "" if self.revoked.isdisjoint(self.own.keys) else "the certificate is revoked: replace it"
+        return [text for text in (self._expiry_warning(), unused, revoked) if text]
 
     def _expiry_warning(self) -> str:
         left = self.valid_until - time.time()
         if left > min(WARN_S, (self.valid_until - self._loaded.valid_from) / 4):
             return ""
         verb = "expires" if left > 0 else "has expired"
-        return f"the certificate {verb} at {_date(self.valid_until)}: replace {self.settings.cert_file}"
+        file = self._loaded.first_to_expire
+        return f"the certificate {verb} at {_date(self.valid_until)}: renew {file}, or its CA"
 
     # ---- for the ports ----
 
@@ -149,68 +193,77 @@ class NodeCertificates:
     def explain(self, problem: ssl.SSLError) -> str:
         return failures.explain(problem)
 
+    def log_refusal(self, peer: str, problem: ssl.SSLCertVerificationError) -> None:
+        """A client's handshake has failed. Its alert says less than this."""
+        now = time.monotonic()
+        if now >= self._logged_at.get(problem.verify_code, -REFUSAL_LOG_S) + REFUSAL_LOG_S:
+            self._logged_at[problem.verify_code] = now
+            log.warning("tls.refused peer=%s: the client's certificate: %s", peer, problem.verify_message)
+
+    # ---- who is who ----
+
+    @property
+    def own(self) -> Certificate:
+        return self._loaded.own
+
+    def read(self, chain: Chain) -> Certificate:
+        """Call this right after the handshake, and keep the result while the connection is open.
+
+        A session of TLS 1.2 can be resumed for so long, and then has no CAs. It gets the same result.
+        """
+        digest = hashlib.sha256(b"".join(chain.encoded[:1])).digest()
+        found = _read(self._loaded.trust, chain) or self._in_use.get(digest)
+        if found is None:
+            return Certificate((), "", (), float("inf"), frozenset(), _UNREADABLE, _UNREADABLE)
+        if self._in_use.get(digest) != found:
+            self._in_use[digest] = found
+        return self._in_use[digest]
+
+    def holder(self, certificate: Certificate) -> Holder:
+        """Whose the certificate of a caller is at present."""
+        return identify(certificate, self.members, self.revoked)
+
     def objection(self, certificate: Certificate, hello: Hello) -> str:
         found = self._mismatch(certificate, hello.node, hello.address)
         return found and f"the certificate of node {hello.node} {found}"
 
-    def names_a_node(self, names: Sequence[str], node: int = 0) -> bool:
-        """Whether one of the names of a certificate is that of this node; 0: of any."""
-        numbers = [str(node)] if node else ["[0-9]" * digits for digits in range(1, 6)]
-        patterns = {p.lower().replace("{node}", n) for p in self.settings.node_names for n in numbers}
-        return any(fnmatchcase(name.lower(), pattern) for name in names for pattern in patterns)
-
     def _mismatch(self, certificate: Certificate, node: int, address: str) -> str:
-        """Why it is not the certificate of this node at this address. node 0: it has no id yet."""
-        alternatives = certificate.get("subjectAltName", ())
-        names = [
-            value for part in certificate.get("subject", ()) for kind, value in part if kind == "commonName"
-        ]
-        names += [value for kind, value in alternatives if kind == "DNS"]
-        if not self.names_a_node(names, node):
+        """Why it is not the certificate of this node at this address. node 0: its id is not known."""
+        ids = [node] if node else self.members or certificate.ids
+        holder = identify(certificate, dict.fromkeys(ids, address), self.revoked)
+        if holder.name == NODE:
+            return ""
+        if certificate.keys and certificate.ids.isdisjoint((ANY_NODE, *ids)):
+            names = [name for name in (certificate.common_name, *certificate.hosts) if name]
             patterns = [pattern.replace("{node}", str(node or "ID")) for pattern in self.settings.node_names]
             return (
                 f"has the names {names}, and this node needs {' or '.join(patterns)}: issue one with"
                 f" `holdfast certs node{f' --id {node}' if node else ''}`, or set tls.node_names"
             )
-        if not any(_is_for(_host(address), kind, value) for kind, value in alternatives):
-            return f"is not valid for {_host(address)!r}, the host that the node advertises: issue one for it"
-        return ""
+        return certificate.why_no_node or holder.problem
 
 
-def _handshake_with_itself(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Certificate:
-    """Verifies the own certificate in both roles, in memory. Raises ssl.SSLError."""
-    wire = bytearray()
-    dialling, accepting = TlsSession(client, wire.extend, host), TlsSession(server, wire.extend)
-    while accepting.certificate is None:
-        for side in (dialling, accepting):
-            data, wire[:] = bytes(wire), b""
-            side.receive(data, bytearray())
-    return accepting.certificate
-
-
-def _end_of_chain(certificate: Certificate, authorities: list[Any]) -> float:
-    """When the first certificate on the way to the root expires."""
-    issuers = [ca for ca in authorities if ca["subject"] == certificate["issuer"]]
-    rest = [ca for ca in authorities if ca not in issuers]
-    above = max((_end_of_chain(ca, rest) for ca in issuers), default=float("inf"))
-    return min(_time(certificate, "notAfter"), above)
-
-
-def _is_for(host: str, kind: str, value: str) -> bool:
-    """Whether an alternative name covers a host. A wildcard stands for the first label (RFC 6125)."""
+def _read(trust: Trust, chain: Chain) -> Certificate | None:
     try:
-        address = ipaddress.ip_address(host)
-        return kind == "IP Address" and ipaddress.ip_address(value.strip()) == address
+        fields = [*map(x509.fields_of, chain.encoded[:1]), *map(_fields_of_ca, chain.encoded[1:])]
     except ValueError:
-        return kind == "DNS" and value.lower() in (host, f"*.{host.partition('.')[2]}")
+        return None
+    return trust.read(chain.decoded, fields)
 
 
-def _host(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]").rstrip(".").lower()
+def _ends(bundle: bytes | None) -> dict[str, float]:
+    """By key: when the last certificate with it expires."""
+    found = sorted((fields.valid_until, fields.key) for _, fields in x509.fields_in(bundle or b""))
+    return {key: until for until, key in found}
 
 
-def _time(certificate: Certificate, field: str) -> float:
-    return ssl.cert_time_to_seconds(certificate[field])
+def _end_above(anchor: x509.Fields, pem: Pem) -> float:
+    """When the first CA above the anchor expires. Clients may trust only one of those."""
+    rest, until = [fields for _, fields in x509.fields_in(pem.ca or b"")], float("inf")
+    while anchor.issuer != anchor.subject and (issuers := [ca for ca in rest if ca.subject == anchor.issuer]):
+        anchor = max(issuers, key=lambda ca: ca.valid_until)
+        rest, until = [ca for ca in rest if ca not in issuers], min(until, anchor.valid_until)
+    return until
 
 
 def _date(seconds: float) -> str:

@@ -16,20 +16,21 @@ import random
 import ssl
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from time import perf_counter
 from typing import Any, Final, cast
 
-from holdfast_raft.transport.tls import TlsSession
+from holdfast_raft.transport.tls import Chain, TlsSession
 
 from holdfast_node import limits
+from holdfast_node.access.gate import NODE
 from holdfast_node.network.direct_connection import AcceptedDirect
 from holdfast_node.network.grpc_connection import GrpcConnection
 from holdfast_node.network.http2 import PREFACE_START
 from holdfast_node.network.pacer import Pacer
 from holdfast_node.network.port import Port
-from holdfast_node.requests.caller import Credentials
+from holdfast_node.requests.caller import Credentials, proof_of
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +55,7 @@ class Connection(asyncio.BufferedProtocol):
 
     Attributes:
         credentials: what the socket and TLS show of the client.
+        node_secret: the latest that the client has sent.
         is_full: the socket takes no more output at present.
     """
 
@@ -62,6 +64,7 @@ class Connection(asyncio.BufferedProtocol):
     ) -> None:
         """age_s: when the client is asked to connect again, so that its certificate is checked again."""
         self.credentials = Credentials(is_local=port.is_local)
+        self.node_secret: str | None = None
         self.is_full = False
         self.grpc: GrpcConnection | None = None
         self.direct: AcceptedDirect | None = None
@@ -129,9 +132,14 @@ class Connection(asyncio.BufferedProtocol):
             encrypted, data = data, bytearray()
             try:
                 self._tls.receive(encrypted, data)
-            except ssl.SSLError:
+            except ssl.SSLError as problem:
+                if isinstance(problem, ssl.SSLCertVerificationError) and self._port.certificates:
+                    self._port.certificates.log_refusal(self.credentials.peer, problem)
                 self.close()  # after the alert that names the cause
                 return
+            if self._tls.chain is not None:
+                self._take_certificate(self._tls.chain)
+                self._tls.chain = None  # it takes some KB
         if self.grpc is not None:
             self.grpc.receive(data)
         elif self.direct is not None:
@@ -145,15 +153,12 @@ class Connection(asyncio.BufferedProtocol):
         if len(first) < len(PREFACE_START):
             return
         self._first = b""
-        if self._tls is not None and self._tls.certificate:
-            self._take_certificate(self._tls.certificate)
-            self._tls.certificate = None  # it takes some KB
         if time.time() > self._valid_until:  # a session of TLS 1.2 can be resumed without a check
             self.abort()
         elif first.startswith(PREFACE_START):
             self.grpc = GrpcConnection(self, port)
             self.grpc.receive(first)
-        elif first[0] == 0 and port.direct is not None:  # the length of a short message
+        elif first[0] == 0 and port.direct and not self.credentials.holder.is_shut_out:  # a short length
             self.direct = AcceptedDirect(self, self._transport, port)
             self.direct.receive(first)
         else:
@@ -162,13 +167,24 @@ class Connection(asyncio.BufferedProtocol):
         if self._is_leaving:
             self.say_goodbye()
 
-    def _take_certificate(self, found: Any) -> None:
-        common = [name for part in found.get("subject", ()) for kind, name in part if kind == "commonName"]
-        self.credentials = self.credentials._replace(
-            common_names=tuple(common[:1]),
-            dns_names=tuple(name for kind, name in found.get("subjectAltName", ()) if kind == "DNS"),
-        )
-        self._valid_until = ssl.cert_time_to_seconds(found["notAfter"])
+    def _take_certificate(self, chain: Chain) -> None:
+        certificates = self._port.certificates
+        if certificates is not None and chain.encoded:
+            found = certificates.read(chain)
+            self.credentials = self.credentials._replace(certificate=found, holder=certificates.holder(found))
+            self._valid_until = found.valid_until
+
+    def review(self, ended_proofs: Collection[bytes]) -> None:
+        """Ends the connection if its client is no longer who it was. Its next one is told the cause."""
+        certificates, known = self._port.certificates, self.credentials
+        if certificates is not None and known.certificate is not None:
+            holder = certificates.holder(known.certificate)
+            if holder != known.holder:
+                self.credentials = known._replace(holder=holder)
+                if holder.name != NODE:  # a node that has just joined still waits for its answer
+                    self.abort()
+        if self.node_secret is not None and proof_of(self.node_secret) in ended_proofs:
+            self.abort()
 
     # ---- output ----
 
@@ -217,6 +233,8 @@ class Connection(asyncio.BufferedProtocol):
             return
         if time.time() > self._valid_until:
             self.abort()
+        elif self.credentials.holder.is_shut_out and self.grpc is not None and not self.is_busy:
+            self.close()
         elif self.direct is not None:
             self.direct.check()  # the kernel's keepalives find a lost host
         elif self.grpc is not None and self.grpc.h2.is_open:

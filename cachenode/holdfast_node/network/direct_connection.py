@@ -64,6 +64,7 @@ class AcceptedDirect(DirectConnection):
         authorization = first.removeprefix(OPENING).decode("ascii", "replace")
         scheme, _, secret = authorization.partition(" ")
         if scheme == NODE_KEY:
+            self._socket.node_secret = secret
             return self._socket.credentials._replace(node_secret=secret)
         return self._socket.credentials._replace(authorization=authorization or None)
 

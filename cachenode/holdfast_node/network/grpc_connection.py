@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from holdfast.errors import Reason, error
 
 from holdfast_node import limits
-from holdfast_node.access.gate import NODE
+from holdfast_node.access.gate import JOINING, NODE
 from holdfast_node.network.grpc_call import GrpcCall, timeout_of
 from holdfast_node.network.http2 import ENHANCE_YOUR_CALM, REFUSED_STREAM, BrokenError, Headers, Http2
 from holdfast_node.network.pacer import in_steps
@@ -30,6 +30,7 @@ ENCODING_BYTES_MAX: Final = 32
 PONG_S: Final = 0.005
 """The answer to a ping waits this long for a response to leave with. grpc-go pings after nearly every one."""
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
+_TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 
 
@@ -37,6 +38,7 @@ class Socket(Protocol):
     """The connection below: connection.py."""
 
     credentials: Credentials
+    node_secret: str | None
     is_full: bool
 
     def write(self, data: bytes, /) -> None: ...
@@ -129,12 +131,14 @@ class GrpcConnection:
             call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX]
         self.h2.streams[number] = call
         port.calls.open += 1
-        kind = fields.get(b"content-type", b"")
+        kind, holder = fields.get(b"content-type", b""), self._socket.credentials.holder
         if fields[b":method"] != b"POST" or not (kind in _GRPC or kind.partition(b";")[0].strip() in _GRPC):
             call.refuse_http(fields[b":method"])
         elif (size := sum(map(len, fields.values()))) > limits.HEADER_BYTES_MAX:
             message = f"the metadata of a call may have {limits.HEADER_BYTES_MAX} bytes, these have {size}"
             call.fail(port.methods.status_of(error(Reason.INVALID, message), Code.RESOURCE_EXHAUSTED))
+        elif holder.is_shut_out and not (holder.name == JOINING and method.path in _TO_JOIN):
+            call.fail(port.methods.status_of(caller.refused_certificate({"act": method.path})))
         elif method.takes_stream:
             call.start()
         if is_last:
@@ -162,6 +166,7 @@ class GrpcConnection:
             credentials = credentials._replace(
                 node_secret=text(_NODE), acting_for=NODE if acting_for is None else acting_for
             )
+            self._socket.node_secret = credentials.node_secret
             return self.port.caller_of(credentials)
         self._authorization, self._caller = fields.get(b"authorization"), self.port.caller_of(credentials)
         return self._caller

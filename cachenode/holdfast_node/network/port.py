@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from holdfast_node import limits
+from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.memory import Received, Untaken
 from holdfast_node.network.pacer import Pacer
 from holdfast_node.requests.caller import Caller, Credentials
@@ -47,6 +48,7 @@ class Port:
     """The defaults are those of the main port.
 
     Attributes:
+        certificates: None: the node has no TLS.
         direct: serves a stream of the direct path; None: the port has no direct path.
         pacer, handshake_pacer: for requests, and for TLS handshakes.
         window_bytes: how much of a stream a client may send ahead. What the node has not read, it cannot
@@ -65,6 +67,7 @@ class Port:
     methods: Methods
     pacer: Pacer
     handshake_pacer: Pacer
+    certificates: NodeCertificates | None = None
     direct: Handler | None = None
     message_bytes_max: int = limits.MESSAGE_BYTES_MAX
     window_bytes: int = 256 * limits.KIB

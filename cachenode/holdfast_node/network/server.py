@@ -16,7 +16,7 @@ import os
 import resource
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -29,7 +29,7 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.connection import Connection
 from holdfast_node.network.listener import SILENT_MAX, Listener, bind
 from holdfast_node.network.memory import Received, Untaken
-from holdfast_node.network.pacer import Pacer
+from holdfast_node.network.pacer import Pacer, in_steps
 from holdfast_node.network.port import Calls, Port
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Methods
@@ -101,6 +101,7 @@ class Server:
             received=Received(context.now),
             untaken=Untaken(),
             methods=methods,
+            certificates=self._tls,
             pacer=Pacer(REQUESTS_S),
             handshake_pacer=Pacer(HANDSHAKES_S, REST_PASSES),
             direct=direct if config.direct else None,
@@ -187,6 +188,10 @@ class Server:
         self._has_warned &= self._count > self._connections_max // 2
         for connection in list(self._slots[slot]):
             connection.check()
+
+    def review(self, ended_proofs: Collection[bytes]) -> None:
+        """After a change of the members or the revoked keys: see `Connection.review`."""
+        in_steps(self._connections(), lambda connection: connection.review(ended_proofs))
 
     # ---- shutdown ----
 

@@ -5,7 +5,7 @@ In this order, a call is from:
    mutual TLS. gRPC can only require client certificates or ignore them, so one is not always at hand.
 2. the user of its API token.
 3. the local administrator, if it comes through the Unix socket in the data directory.
-4. the user or node that its certificate names.
+4. the holder of its certificate: see access/identity.py.
 
 Invariant: rights are checked before anything else is looked up, so a refusal is the same whether or not the
 namespace or key exists.
@@ -14,17 +14,18 @@ namespace or key exists.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
+from holdfast.v1.placement_pb2 import JoinClusterRequest
 
-from holdfast_node.access.gate import ANONYMOUS, LOCAL, NODE, Claim, Gate
+from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Claim, Gate
+from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
-from holdfast_node.access.table import NAME
 from holdfast_node.cache.op import KIND_NAMES, PUT, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
@@ -38,7 +39,7 @@ class Credentials(NamedTuple):
     Attributes:
         authorization: the header with an API token.
         node_secret, acting_for: the headers of a node that forwards.
-        common_names, dns_names: of the certificate that TLS has verified.
+        certificate, holder: what TLS has verified, and whose it is.
         is_local: it has come through the Unix socket in the data directory.
         peer: the client's address, for the audit log.
     """
@@ -46,26 +47,25 @@ class Credentials(NamedTuple):
     authorization: str | None = None
     node_secret: str | None = None
     acting_for: str = NODE
-    common_names: tuple[str, ...] = ()
-    dns_names: tuple[str, ...] = ()
+    certificate: Certificate | None = None
+    holder: Holder = Holder()
     is_local: bool = False
     peer: str = ""
 
 
-class NodeProofs(NamedTuple):
-    """Whether the hash of a secret, or one of the names of a certificate, is that of a node."""
-
-    by_secret: Callable[[bytes], bool] = lambda _: False
-    by_names: Callable[[Sequence[str]], bool] = lambda _: False
+def proof_of(secret: str) -> bytes:
+    """What a node with this secret sends in its hello."""
+    return hashlib.sha256(secret.encode(errors="replace")).digest()
 
 
 class Caller:
     """The caller of one call or stream. Checks raise HoldfastError."""
 
-    def __init__(self, gate: Gate, credentials: Credentials, proofs: NodeProofs) -> None:
+    def __init__(self, gate: Gate, credentials: Credentials, is_proof: Callable[[bytes], bool]) -> None:
+        """is_proof: whether a member has sent this in its hello."""
         self._gate = gate
         self._credentials = credentials
-        self._proofs = proofs
+        self._is_proof = is_proof
         self._is_cleared = self._is_node = False
         self.has_node_secret = credentials.node_secret is not None
         """Only then can `is_node` and `claim` raise."""
@@ -76,8 +76,7 @@ class Caller:
         secret = self._credentials.node_secret
         if self._is_node or secret is None:
             return self._is_node
-        proof = hashlib.sha256(secret.encode(errors="replace")).digest()
-        self._is_node = self._proofs.by_secret(proof) or self._connected_as() == NODE
+        self._is_node = self._is_proof(proof_of(secret)) or self._connected_as() == NODE
         if self._gate.enabled and not self._is_node:
             raise error(Reason.STOPPED, "the calling node is not connected to this one")
         return self._is_node
@@ -92,18 +91,37 @@ class Caller:
         return _NOBODY if name == ANONYMOUS else Claim(name)
 
     def _connected_as(self) -> str:
-        common = self._credentials.common_names
-        if self._credentials.is_local:
-            return LOCAL
-        if self._proofs.by_names([*common, *self._credentials.dns_names]):
-            return NODE
-        return common[0] if common and NAME.fullmatch(common[0]) else ANONYMOUS
+        return LOCAL if self._credentials.is_local else self._credentials.holder.name
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """Of its certificate and the CAs of that."""
+        return self._credentials.certificate.keys if self._credentials.certificate else ()
+
+    def joining(self, request: JoinClusterRequest | None) -> Caller:
+        """The caller of ListNodes or JoinCluster. For these, a node counts before it is a member.
+
+        Limits the request to the host and the ids of its certificate.
+        """
+        certificate, holder = self._credentials.certificate, self._credentials.holder
+        is_forwarded = holder.name == NODE and self.has_node_secret
+        if certificate is None or holder.name not in (NODE, JOINING) or is_forwarded:
+            return self
+        if request is not None:
+            if not covers(certificate.hosts, request.address):
+                message = f"the certificate is not valid for {request.address[:300]!r}: issue one for it"
+                raise self._refused(Reason.INVALID, message, {"act": "Placement/JoinCluster"})
+            request.ids[:] = sorted(certificate.ids - {ANY_NODE})
+        if holder.name == NODE:
+            return self
+        as_node = Credentials(certificate=certificate, holder=Holder(NODE), peer=self._credentials.peer)
+        return Caller(self._gate, as_node, self._is_proof)
 
     def of_frame(self, forwarded_for: str) -> Caller:
         """The caller of one frame of this stream."""
         if not self.is_node:
             return self
-        other = Caller(self._gate, self._credentials, self._proofs)
+        other = Caller(self._gate, self._credentials, self._is_proof)
         other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED))
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
         return other
@@ -113,7 +131,7 @@ class Caller:
 
         It is this node unless its name matters, so that the operations of many callers can share a batch.
         """
-        other = Caller(self._gate, self._credentials, self._proofs)
+        other = Caller(self._gate, self._credentials, self._is_proof)
         settings = self._gate.settings_of(namespace)
         is_named = settings.keep_authors or settings.audit_writes or self.claim.name == LOCAL
         other.claim = self.claim if is_named else Claim(NODE)
@@ -144,15 +162,26 @@ class Caller:
         """Its rights. act: what it has asked for, for the audit log."""
         found = self._gate.identify(self.claim)
         if found.grants is None:
+            if self.claim is _NOBODY and self._credentials.holder.problem:
+                raise self.refused_certificate({"act": act})
             raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
         return found.grants
 
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
         """The recorded refusal of a known caller."""
+        if self.claim.name == JOINING and not self.has_node_secret:
+            return self.refused_certificate(fields)
         message = (
             f"user {self.name} may not {what}: ask an administrator; `holdfast auth whoami` shows its rights"
         )
         return self._refused(Reason.PERMISSION_DENIED, message, fields)
+
+    def refused_certificate(self, fields: dict[str, Any]) -> HoldfastError:
+        """The recorded refusal of a caller whose certificate is neither a user's nor a node's."""
+        message = f"the certificate {self._credentials.holder.problem}"
+        if self.has_node_secret:  # this node may not know a new member yet
+            return error(Reason.STOPPED, f"the calling node is refused: {message}")
+        return self._refused(Reason.UNAUTHENTICATED, message, fields)
 
     def _refused(self, reason: Reason, message: str, fields: dict[str, Any]) -> HoldfastError:
         if self._gate.audit is not None:
@@ -199,7 +228,8 @@ class Caller:
     # ---- records ----
 
     def _who(self) -> dict[str, Any]:
-        return {"user": self.name, "token": self.claim.token_id or None, "peer": self._credentials.peer}
+        who = {"user": self.name, "token": self.claim.token_id or None, "peer": self._credentials.peer}
+        return who | {"certificate": self.keys[0]} if self.keys and not self.has_node_secret else who
 
     def recorder(self, event: str) -> Callable[[dict[str, Any]], None]:
         """Call before an act; the result records it. Raises HoldfastError if the audit log has no room."""

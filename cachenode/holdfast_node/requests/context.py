@@ -15,7 +15,7 @@ from holdfast_node.access.table import AccessTable
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.placement.cluster import START_OR_RECOVER
-from holdfast_node.requests.caller import Caller, Credentials, NodeProofs
+from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
 
@@ -38,7 +38,8 @@ class NodeContext:
         closing: the node is shutting down and refuses new requests with STOPPED.
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
-        gate, node_proofs: decide who may do what.
+        gate: decides who may do what.
+        is_node_proof: see `Caller`.
         direct_address: where clients reach the direct path; empty: it is off.
         unsent: the memory of responses.
     """
@@ -55,14 +56,14 @@ class NodeContext:
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
-    node_proofs: NodeProofs = field(default_factory=NodeProofs)
+    is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""
     unsent: Unsent = field(default_factory=Unsent)
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def caller(self, credentials: Credentials) -> Caller:
         """The caller that has shown these credentials."""
-        return Caller(self.gate, credentials, self.node_proofs)
+        return Caller(self.gate, credentials, self.is_node_proof)
 
     def key_offset(self, namespace: str) -> int:
         """How many bytes of a place come before its key."""

@@ -139,6 +139,8 @@ class Handlers:
                 await context.formed()
                 caller.grants(name)
             return await method.serve(request, call)
+        if name in ("Placement/JoinCluster", "Placement/ListNodes"):
+            call.caller = caller = caller.joining(request if name == "Placement/JoinCluster" else None)
         if self._may_have_rights and caller.name != LOCAL:
             await context.formed()
         rights.authorize(caller, name, request)

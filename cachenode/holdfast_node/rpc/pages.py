@@ -6,7 +6,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.monitoring.pages import Page, text
-from holdfast_node.requests.caller import Caller, Credentials, NodeProofs
+from holdfast_node.requests.caller import Caller, Credentials
 
 
 def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None:
@@ -15,7 +15,7 @@ def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None
         return None
     if not gate.is_known.is_set():
         return text(503, "this node waits for the rights from the placement group")
-    caller = Caller(gate, Credentials(authorization or None, peer=peer), NodeProofs())
+    caller = Caller(gate, Credentials(authorization or None, peer=peer), lambda _: False)
     try:
         if caller.grants(path).may_monitor:
             return None

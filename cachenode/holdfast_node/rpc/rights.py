@@ -52,7 +52,8 @@ _FOR_MONITORS: Final = frozenset((
 _FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard", "Backup/RecordBackup"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))
 _NOT_RECORDED: Final = _FOR_ANY_USER | _FOR_MONITORS | {
-    "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Backup/WriteRecords",
+    "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",
+    "Backup/WriteRecords",
 }  # fmt: skip
 REQUEST_BYTES_MAX: Final = 16 << 10
 """A larger request is recorded without its fields."""

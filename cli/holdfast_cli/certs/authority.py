@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 from holdfast._shared.network.credentials import FILE_BYTES_MAX
+from holdfast._shared.network.x509 import fields_of
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.safe_files import replace_file
@@ -129,6 +130,7 @@ def _fields(certificate: x509.Certificate) -> dict[str, Any]:
         "valid_from": start.isoformat(),
         "valid_until": end.isoformat(),
         "state": "not valid yet" if now < start else "expired" if now > end else "valid",
+        "key": fields_of(certificate.public_bytes(serialization.Encoding.DER)).key,
     }
 
 
@@ -138,7 +140,7 @@ def _name(text: str) -> x509.Name:
 
 def _name_text(name: x509.Name) -> str:
     found = name.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
-    return str(found[0].value) if found else name.rfc4514_string()
+    return str(found[-1].value) if found else name.rfc4514_string()
 
 
 def _host(text: str) -> x509.GeneralName:

@@ -1,4 +1,4 @@
-"""`holdfast certs ...`: makes a private CA and certificates. authority.py writes the files."""
+"""`holdfast certs ...`: makes and revokes certificates. authority.py writes the files."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import click
 
+from holdfast_cli.access.calls import ask, change, print_rows, time_text
 from holdfast_cli.certs import authority
-from holdfast_cli.commands import CommandError, Options, note, noun, output_option, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
 from holdfast_cli.output import print_json, print_table
 from holdfast_cli.safe_files import locked
 
@@ -63,6 +65,14 @@ $ holdfast certs show
 $ holdfast certs show /etc/holdfast/node.crt
 """
 
+_REVOKE = """
+# Shut out a certificate
+$ holdfast certs revoke certs/billing.crt
+
+# The same by its key, from `certs show -o json` or the audit log
+$ holdfast certs revoke 7d865e959b2466918c9863afca942d0fb89d7c9ac0c99bafc3749504ded97730
+"""
+
 _folder_option = click.option(
     "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), default="certs",
     help="Folder of the CA and the certificates. Default: ./certs.",
@@ -74,12 +84,15 @@ _replace_option = click.option("--replace", is_flag=True, help="Replace the file
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
-    group = noun(root, "certs", "Makes a private CA and certificates for TLS.", EXAMPLES)
+    group = noun(root, "certs", "Makes and revokes certificates for TLS.", EXAMPLES)
     verb(group, "ca", _CA)(ca)
     verb(group, "node", _NODE)(node)
     verb(group, "client", _CLIENT)(client)
     verb(group, "renew", _RENEW)(renew)
     verb(group, "show", _SHOW)(show)
+    verb(group, "revoke", _REVOKE)(revoke)
+    verb(group, "revoked", "# List the revoked keys\n$ holdfast certs revoked")(revoked)
+    verb(group, "unrevoke", "# Let it in again\n$ holdfast certs unrevoke certs/billing.crt")(unrevoke)
 
 
 @click.option("--rotate", is_flag=True, help="Sign with a new CA from now on, and keep trusting the old one.")
@@ -169,6 +182,44 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
 def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
     """Shows names, issuer and dates of certificates. By default all of the folder."""
     _print(options, files or _files_in(folder))
+
+
+@click.argument("certificate", metavar="FILE|KEY")
+@cluster_options
+def revoke(options: Options, certificate: str) -> None:
+    """Shuts out every certificate with this public key, also on open connections.
+
+    Refused while a node of the cluster uses the key, or you do.
+    """
+    found = _named(certificate)
+    change(options, "RevokeCertificate", f"the key {found['key']} is revoked", **found)
+
+
+@cluster_options
+def revoked(options: Options) -> None:
+    """Lists the revoked keys."""
+    found = ask(options, "ListRevocations")["revocations"]
+    columns = ("KEY", "NAME", "REVOKED")
+    print_rows(options, found, columns, lambda row: [(row["key"], row["name"], time_text(row["revoked_ms"]))])
+
+
+@click.argument("certificate", metavar="FILE|KEY")
+@cluster_options
+def unrevoke(options: Options, certificate: str) -> None:
+    """Undoes a revocation."""
+    key = _named(certificate)["key"]
+    change(options, "UnrevokeCertificate", f"the key {key} is no longer revoked", key=key)
+
+
+def _named(text: str) -> dict[str, Any]:
+    """The key that the text gives. For a file, also the name and the hosts of its first certificate."""
+    if re.fullmatch("[0-9a-fA-F]{64}", text):
+        return {"key": text.lower()}
+    if not Path(text).exists():
+        raise click.UsageError(f"{text[:200]!r} is neither a file nor a key of 64 hex digits")
+    found = authority.describe(Path(text))[0]
+    name = "".join(filter(str.isprintable, found["name"])).encode()[:128].decode(errors="ignore")
+    return {"key": found["key"], "name": name, "hosts": [host.lower() for host in found["hosts"]]}
 
 
 def _files_in(folder: Path) -> list[Path]:

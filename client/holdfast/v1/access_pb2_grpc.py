@@ -111,6 +111,21 @@ class AccessStub(object):
                 request_serializer=holdfast_dot_v1_dot_access__pb2.RevokeTokenRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_access__pb2.RevokeTokenResponse.FromString,
                 _registered_method=True)
+        self.ListRevocations = channel.unary_unary(
+                '/holdfast.v1.Access/ListRevocations',
+                request_serializer=holdfast_dot_v1_dot_access__pb2.ListRevocationsRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_access__pb2.ListRevocationsResponse.FromString,
+                _registered_method=True)
+        self.RevokeCertificate = channel.unary_unary(
+                '/holdfast.v1.Access/RevokeCertificate',
+                request_serializer=holdfast_dot_v1_dot_access__pb2.RevokeCertificateRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_access__pb2.RevokeCertificateResponse.FromString,
+                _registered_method=True)
+        self.UnrevokeCertificate = channel.unary_unary(
+                '/holdfast.v1.Access/UnrevokeCertificate',
+                request_serializer=holdfast_dot_v1_dot_access__pb2.UnrevokeCertificateRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_access__pb2.UnrevokeCertificateResponse.FromString,
+                _registered_method=True)
 
 
 class AccessServicer(object):
@@ -207,6 +222,26 @@ class AccessServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListRevocations(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevokeCertificate(self, request, context):
+        """Shuts out every certificate with a key, also while rights are off. Refused while a member or the caller uses the key.
+        Needs feature level 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UnrevokeCertificate(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AccessServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -279,6 +314,21 @@ def add_AccessServicer_to_server(servicer, server):
                     servicer.RevokeToken,
                     request_deserializer=holdfast_dot_v1_dot_access__pb2.RevokeTokenRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_access__pb2.RevokeTokenResponse.SerializeToString,
+            ),
+            'ListRevocations': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRevocations,
+                    request_deserializer=holdfast_dot_v1_dot_access__pb2.ListRevocationsRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_access__pb2.ListRevocationsResponse.SerializeToString,
+            ),
+            'RevokeCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeCertificate,
+                    request_deserializer=holdfast_dot_v1_dot_access__pb2.RevokeCertificateRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_access__pb2.RevokeCertificateResponse.SerializeToString,
+            ),
+            'UnrevokeCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.UnrevokeCertificate,
+                    request_deserializer=holdfast_dot_v1_dot_access__pb2.UnrevokeCertificateRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_access__pb2.UnrevokeCertificateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -661,6 +711,87 @@ class Access(object):
             '/holdfast.v1.Access/RevokeToken',
             holdfast_dot_v1_dot_access__pb2.RevokeTokenRequest.SerializeToString,
             holdfast_dot_v1_dot_access__pb2.RevokeTokenResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRevocations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Access/ListRevocations',
+            holdfast_dot_v1_dot_access__pb2.ListRevocationsRequest.SerializeToString,
+            holdfast_dot_v1_dot_access__pb2.ListRevocationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevokeCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Access/RevokeCertificate',
+            holdfast_dot_v1_dot_access__pb2.RevokeCertificateRequest.SerializeToString,
+            holdfast_dot_v1_dot_access__pb2.RevokeCertificateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UnrevokeCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Access/UnrevokeCertificate',
+            holdfast_dot_v1_dot_access__pb2.UnrevokeCertificateRequest.SerializeToString,
+            holdfast_dot_v1_dot_access__pb2.UnrevokeCertificateResponse.FromString,
             options,
             channel_credentials,
             insecure,

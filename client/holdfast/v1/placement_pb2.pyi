@@ -1064,6 +1064,7 @@ class JoinClusterRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     PEER_PORT_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Addresses at which the node will serve gRPC and HTTP, HOST:PORT."""
     http: _builtins.str
@@ -1078,6 +1079,10 @@ class JoinClusterRequest(_message.Message):
     """As in Node. Other values than 0 need feature level 1."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Refused unless the node gets one of these ids. Empty: any. Nodes fill it in from the caller's certificate."""
+
     def __init__(
         self,
         *,
@@ -1090,10 +1095,11 @@ class JoinClusterRequest(_message.Message):
         version: _builtins.str = ...,
         program_level: _builtins.int = ...,
         peer_port: _builtins.int = ...,
+        ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "incarnation", b"incarnation", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "ids", b"ids", "incarnation", b"incarnation", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

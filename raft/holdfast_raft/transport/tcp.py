@@ -29,7 +29,7 @@ from holdfast_raft.transport.handshake_rules import HANDSHAKE_SECONDS, Handshake
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.transport.stream import PeerStream, Resolver, unresolved
-from holdfast_raft.transport.tls import PeerTls
+from holdfast_raft.transport.tls import Certificate, PeerTls
 
 log = logging.getLogger(__name__)
 
@@ -118,6 +118,7 @@ class TcpTransport:
         self._receiver: Receiver = _NoReceiver()
         self._links: dict[int, Link] = {}
         self._hellos: dict[int, Hello] = {}  # the last one of each peer
+        self._certificates: dict[int, Certificate | None] = {}  # that came with those
         self._staged: dict[Lane, None] = {}  # lanes with messages for the next flush
         self._last_encoded: tuple[PeerMessage | None, bytes] = (None, b"")
         self._dialers: dict[int, tuple[Dialer, asyncio.Task[None]]] = {}
@@ -174,6 +175,18 @@ class TcpTransport:
     def last_hello(self, peer: int) -> Hello | None:
         """The peer's last hello. None: it has not connected since this process started."""
         return self._hellos.get(peer)
+
+    def last_certificate(self, peer: int) -> Certificate | None:
+        """What has proved `last_hello`. None: there is none, or it came in plaintext."""
+        return self._certificates.get(peer)
+
+    def check_certificates(self) -> None:
+        """Ends the links and forgets the hellos whose certificates no longer prove them."""
+        for peer, hello in list(self._hellos.items()):
+            if objection := self._rules.certificate_objection(self._certificates[peer], hello):
+                if peer in self._links:
+                    self._end(self._links[peer], objection)
+                del self._hellos[peer], self._certificates[peer]
 
     async def listen(self, host: str, port: int) -> int:
         """Accepts peers with lower ids. Returns the port (0: the kernel chooses one). Raises OSError."""
@@ -254,7 +267,7 @@ class TcpTransport:
             return link
         link.is_open = True
         self._links[link.peer] = link
-        self._hellos[link.peer] = hello
+        self._hellos[link.peer], self._certificates[link.peer] = hello, control.certificate
         log.info("peer.connected node=%d epoch=%d pid=%d", link.peer, hello.epoch, hello.pid)
         try:
             self._receiver.connected(link.peer)
@@ -342,6 +355,7 @@ class TcpTransport:
         self._next_check = self._loop.call_later(CHECK_SECONDS, self._check_links)
         for link in list(self._links.values()):
             link.check()
+        self.check_certificates()
         if self._outdated:
             self._end(self._outdated.pop(), "its certificates have changed")
 

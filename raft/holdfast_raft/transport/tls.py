@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast_raft.transport.handshake_codec import Hello
 
@@ -17,8 +17,20 @@ HANDSHAKE_BYTE: Final = b"\x16"
 """The first byte that a TLS client sends."""
 RECORD_BYTES: Final = 16 << 10
 
-Certificate = Mapping[str, Any]
-"""As `ssl.SSLSocket.getpeercert` returns it."""
+Certificate = Any
+"""What `PeerTls.read` makes of a chain. The transport only keeps it."""
+
+
+class Chain(NamedTuple):
+    """What a handshake has verified.
+
+    Attributes:
+        decoded: the certificate of the other side, as `ssl.SSLSocket.getpeercert` returns it.
+        encoded: it and its CAs, in DER. A resumed session has no CAs. Empty: it has shown no certificate.
+    """
+
+    decoded: Mapping[str, Any]
+    encoded: tuple[bytes, ...]
 
 
 class PeerTls(Protocol):
@@ -34,8 +46,12 @@ class PeerTls(Protocol):
         """The present context to dial with. None: dial in plaintext."""
         ...
 
+    def read(self, chain: Chain) -> Certificate:
+        """Called once for each stream."""
+        ...
+
     def objection(self, certificate: Certificate, hello: Hello) -> str:
-        """Why a verified certificate is not that of the node in the hello. Empty: it is."""
+        """Why a certificate is not that of the node in the hello, at present. Empty: it is."""
         ...
 
     def explain(self, problem: ssl.SSLError) -> str:
@@ -55,7 +71,7 @@ class TlsSession:
         self._send = send
         self._waiting: list[bytes] = []
         self._is_open = False
-        self.certificate: Certificate | None = None
+        self.chain: Chain | None = None
         """Of the other side, once the handshake has verified it."""
 
     def write(self, data: bytes) -> None:
@@ -91,7 +107,11 @@ class TlsSession:
 
     def _shake_hands(self) -> None:
         self._ssl.do_handshake()
-        self.certificate = self._ssl.getpeercert() or {}
+        own = self._ssl.getpeercert(binary_form=True)
+        # Public from Python 3.13 on.
+        verified = self._ssl._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
+        cas = (ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in verified[1:])
+        self.chain = Chain(self._ssl.getpeercert() or {}, (own, *cas) if own else ())
         self._is_open = True
         while self._waiting:
             self.write(self._waiting.pop(0))

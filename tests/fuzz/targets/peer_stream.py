@@ -78,7 +78,7 @@ async def check(tls: NodeCertificates, data: bytes) -> bool:
     await _damage_handshake(tls, parts[-1])
     server = _Accepted(tls)
     client = TlsSession(tls.dialling_context(), server.stream.data_received, "127.0.0.1")
-    while client.certificate is None:
+    while client.chain is None:
         answer, server.sent = bytes(server.sent), bytearray()
         client.receive(answer, bytearray())
     assert await server.feed(parts, client.write) == plain

@@ -36,7 +36,7 @@ from holdfast_node.rpc.placement.leader import Act, Leading
 
 ALL_NODES_S = 3.0
 ENTRY_BYTES = 256 << 10
-_SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE)
+_SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE, t.REVOKED)
 
 
 def own_restore(table: AccessTable, restore_id: int) -> pb.Restore:
@@ -223,8 +223,10 @@ class CatalogCalls:
                 list(AccessTable(1, change.rows).each(kind))
         except WireError:
             raise invalid("catalog.access", "is damaged") from None
+        self._writer.check_unused(AccessTable(1, change.rows).revoked_keys())
         if catalog.access_enabled:  # until now, anybody could make a user
             others = leading.state.access.rows.keys() - change.rows.keys()
+            others = {key for key in others if not key.startswith(t.REVOKED)}  # newer revocations stay
             change.rows |= {key: b"" for key in sorted(others) if key.startswith(kinds)}
         change.check(by_token=False)
         if catalog.access_enabled:

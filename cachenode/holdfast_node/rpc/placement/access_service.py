@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -14,13 +14,14 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast_node.access import changes
 from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import ANONYMOUS
-from holdfast_node.access.table import NAMESPACE, ROLE, TOKEN, USER, Rows
-from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.access.identity import covers
+from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
+from holdfast_node.feature_levels import ACCESS_LEVEL, REVOCATION_LEVEL
 from holdfast_node.node.access_sync import AccessSync
 from holdfast_node.placement.commands import ChangeAccess
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
@@ -35,6 +36,8 @@ _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "DeleteRole": Change.delete_role,
     "CreateToken": Change.create_token,
     "RevokeToken": Change.revoke_token,
+    "RevokeCertificate": Change.revoke_certificate,
+    "UnrevokeCertificate": Change.unrevoke_certificate,
 }
 
 
@@ -51,8 +54,9 @@ class AccessWriter:
 
     async def commit(self, leading: Leading, rows: Rows) -> int:
         """Returns the version that has the rows. Raises HoldfastError."""
-        if leading.state.level < ACCESS_LEVEL:
-            message = f"this needs feature level {ACCESS_LEVEL}: run `holdfast cluster upgrade --finalize`"
+        level = REVOCATION_LEVEL if any(key.startswith(REVOKED) for key in rows) else ACCESS_LEVEL
+        if leading.state.level < level:
+            message = f"this needs feature level {level}: run `holdfast cluster upgrade --finalize`"
             raise error(Reason.CONDITION_FAILED, message)
         version = leading.state.access.version
         if rows:
@@ -70,6 +74,24 @@ class AccessWriter:
                 )
                 raise error(Reason.CONDITION_FAILED, message)
 
+    def check_unused(self, keys: Collection[str], hosts: Collection[str] = ()) -> None:
+        """Raises HoldfastError if a member uses one of the keys, or may. hosts: of their certificate."""
+        nodes = self._nodes()
+        for key in keys:
+            if users := [node.id for node in nodes if key in node.keys]:
+                message = (
+                    f"the key {key} is in use by node{'s' * (len(users) > 1)} {', '.join(map(str, users))}:"
+                    " install a new certificate there and wait some seconds, or remove the node"
+                )
+                raise error(Reason.CONDITION_FAILED, message)
+        for node in nodes:
+            if not node.keys and covers(hosts, node.address):
+                message = (
+                    f"node {node.id} is at a host of this certificate, and has not shown its own: start it,"
+                    " or remove it. If you are sure that it has another one, give the key instead of the file"
+                )
+                raise error(Reason.CONDITION_FAILED, message)
+
 
 class AccessService:
     """Handlers of Access."""
@@ -82,7 +104,9 @@ class AccessService:
         """What the ports serve."""
         acts: dict[str, Act] = {name: partial(self._change, name) for name in _CHANGES}
         acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
+        acts["ListRevocations"] = _revocations
         handlers = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        handlers["RevokeCertificate"] = partial(_unless_own, handlers["RevokeCertificate"])
         return methods_of(pb, "Access", handlers | {"WhoAmI": self._who_am_i})
 
     async def _who_am_i(self, _: Any, call: Call) -> Any:
@@ -113,11 +137,26 @@ class AccessService:
             fields = _CHANGES[name](change, request)
             if name == "EnableAccess":
                 self._writer.check_nodes(need_tls=True)
+            if name == "RevokeCertificate" and change.rows:
+                self._writer.check_unused([request.key], set(request.hosts))
             change.check(by_token=bool(leading.call.caller.claim.token_id))
             version = await self._writer.commit(leading, change.rows)
         behind = await self._writer.sync.spread(version, SPREAD_S)
         done = pb.AccessChange(changed=bool(change.rows), nodes_behind=behind)
         return getattr(pb, f"{name}Response")(change=done, **fields)
+
+
+async def _unless_own(handler: Handler, request: Any, call: Call) -> Any:
+    """On the node that sees the caller's certificate. So an administrator always remains."""
+    if request.key in call.caller.keys and not call.caller.has_node_secret:
+        message = "you are connected with this key: connect with another certificate to revoke it"
+        raise error(Reason.CONDITION_FAILED, message)
+    return await handler(request, call)
+
+
+async def _revocations(leading: Leading, _: Any) -> pb.ListRevocationsResponse:
+    found = leading.state.access.each(REVOKED)
+    return pb.ListRevocationsResponse(revocations=sorted(found, key=attrgetter("revoked_ms", "key")))
 
 
 def _listed(leading: Leading, kind: str, name: str) -> list[Any]:

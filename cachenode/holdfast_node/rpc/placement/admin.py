@@ -160,6 +160,14 @@ class PlacementAdmin:
             labels_of(request.labels), request.weight, request.program_level if leading.state.level else 0,
             request.peer_port,
         )  # fmt: skip
+        if request.ids:
+            given = (await self._leader.propose(leading, command, dry_run=True)).node
+            if given is not None and given.id not in request.ids:
+                raise error(
+                    Reason.CONDITION_FAILED,
+                    f"the certificate is that of node {request.ids[-1]}, and this would be node {given.id}:"
+                    " issue one with `holdfast certs node`, without --id",
+                )
         answer = await self._leader.propose(leading, command, dry_run=False)
         assert answer.node is not None, "a node that has joined"
         news = leading.controller.metadata()

@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 
 class NodeView(NamedTuple):
-    """Another node, or this one. program_level None: they have not been connected."""
+    """Another node, or this one. program_level None: they have not been connected.
+
+    keys: of the certificate that it has last shown, and of its CAs.
+    """
 
     id: int
     address: str
@@ -19,3 +22,4 @@ class NodeView(NamedTuple):
     program_level: int | None = None
     tls: str = ""
     insecure: bool = False
+    keys: tuple[str, ...] = ()

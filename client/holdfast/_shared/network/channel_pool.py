@@ -87,7 +87,7 @@ class ChannelPool:
         if credentials is None or address.startswith("unix:"):
             channel = grpc.aio.insecure_channel(target, options)
         else:
-            ca, cert, key = credentials.pem
+            ca, cert, key, _ = credentials.pem
             name = server_name or credentials.server_name
             options = (*self._options, ("grpc.ssl_target_name_override", name)) if name else options
             channel = grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca, key, cert), options)

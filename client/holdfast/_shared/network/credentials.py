@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import base64
 import logging
+import math
 import os
 import ssl
+import time
 from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from holdfast._shared.network import x509
 from holdfast._shared.network.settings import Tls
 
 log = logging.getLogger("holdfast")
 
 FILE_BYTES_MAX: Final = 4 << 20  # the bundle of a system has about 200 KiB
-_CONTENTS: Final = {"ca": b"CERTIFICATE-----", "cert": b"CERTIFICATE-----", "key": b"PRIVATE KEY-----"}
+_CERTIFICATE, _KEY = b"CERTIFICATE-----", b"PRIVATE KEY-----"
 
 # The encoded OIDs of RSA, P-256 and P-384. `ssl` takes other keys too, but handshakes of gRPC fail with them.
 _KEY_KINDS: Final = tuple(
@@ -28,7 +32,7 @@ _KEY_KINDS: Final = tuple(
 
 
 class CredentialsError(Exception):
-    """The files cannot be used. The message has cause and remedy; field: ca, cert or key."""
+    """The files cannot be used. The message has cause and remedy; field: one of Pem."""
 
     def __init__(self, field: str, message: str) -> None:
         super().__init__(message)
@@ -36,11 +40,12 @@ class CredentialsError(Exception):
 
 
 class Pem(NamedTuple):
-    """The content of the files. None: there is no such file."""
+    """The content of the files. None: there is no such file. Only a node has `client_ca`."""
 
     ca: bytes | None
     cert: bytes | None
     key: bytes | None
+    client_ca: bytes | None
 
     def __repr__(self) -> str:
         return "<Pem>"  # tracebacks with variables must not show the key
@@ -62,24 +67,34 @@ class CredentialFiles:
     """
 
     def __init__(
-        self, settings: Tls, check: Callable[[CredentialFiles, Credentials], None] | None = None
+        self,
+        settings: Tls,
+        check: Callable[[CredentialFiles, Credentials], None] | None = None,
+        client_ca: str = "",
     ) -> None:
         """Reads the files. Raises CredentialsError, as `check` does for credentials that it rejects."""
         if settings.key and not settings.cert:
             raise CredentialsError("cert", "a key is given, but no certificate: give both")
         ca = settings.ca or ssl.get_default_verify_paths().cafile
-        given = {"ca": ca, "cert": settings.cert, "key": settings.key or settings.cert}
+        given = {
+            "ca": ca,
+            "cert": settings.cert,
+            "key": settings.key or settings.cert,
+            "client_ca": client_ca,
+        }
         self.paths = {field: _path(field, name) for field, name in given.items() if name}
         self._server_name = settings.server_name
         self._check = check
         self.problem = ""
+        self._loaded: Pem
+        self._load_again_at = math.inf
         self.current = self._load(self._read())
 
     def reload(self) -> Credentials:
         """The credentials in the files now. If they cannot be used, the previous ones."""
         try:
             pem = self._read()
-            if pem != self.current.pem:
+            if pem != self._loaded or time.time() > self._load_again_at:
                 self.current = self._load(pem)
         except CredentialsError as problem:
             if str(problem) != self.problem:
@@ -89,19 +104,21 @@ class CredentialFiles:
             self.problem = ""
         return self.current
 
-    def context(self, *, server: bool) -> ssl.SSLContext:
+    def context(self, *, server: bool, trusts_clients: bool = False) -> ssl.SSLContext:
         """A new context from the present files. Raises CredentialsError."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
-        ca, cert, key = (self.paths.get(field) for field in Pem._fields)
-        try:
-            if ca is not None:
-                context.load_verify_locations(ca)
-            else:
-                context.load_default_certs()
-        except OSError:
-            raise CredentialsError("ca", f"{ca} is damaged: copy the CA certificates again") from None
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate may be the anchor, as in gRPC
+        ca, cert, key, client_ca = (self.paths.get(field) for field in Pem._fields)
+        for field, path in (("ca", ca), ("client_ca", client_ca if trusts_clients else None)):
+            try:
+                if path is not None:
+                    context.load_verify_locations(path)
+                elif field == "ca":
+                    context.load_default_certs()
+            except OSError:
+                raise CredentialsError(field, f"{path} is damaged: copy the CA certificates again") from None
         try:
             if cert is not None:
                 context.load_cert_chain(cert, key, password="")
@@ -121,18 +138,36 @@ class CredentialFiles:
         return Pem(*(_content(f, self.paths[f]) if f in self.paths else None for f in Pem._fields))
 
     def _load(self, pem: Pem) -> Credentials:
-        found = Credentials(pem, self.context(server=False), self._server_name)
+        ca, load_again_at = _valid_now(pem.ca)
+        found = Credentials(pem._replace(ca=ca), self.context(server=False), self._server_name)
         found.client_context.set_alpn_protocols(["h2"])
         if pem.cert is not None:
-            first = base64.b64decode(pem.cert.partition(_CONTENTS["cert"])[2].partition(b"-----")[0] + b"==")
+            first = base64.b64decode(pem.cert.partition(_CERTIFICATE)[2].partition(b"-----")[0] + b"==")
             if not any(kind in first for kind in _KEY_KINDS):
                 message = f"{self.paths['cert']} has a kind of key that gRPC lacks: use RSA, P-256 or P-384"
+                raise CredentialsError("cert", message)
+            if not all(fields.can_sign for _, fields in islice(x509.fields_in(pem.cert), 1)):
+                message = f"{self.paths['cert']} lacks the key usage digitalSignature: issue one with it"
                 raise CredentialsError("cert", message)
         if self._read() != pem:  # `ssl` reads the files itself
             raise CredentialsError("cert", "the certificate files changed while they were read: try again")
         if self._check is not None:
             self._check(self, found)
+        self._loaded, self._load_again_at = pem, load_again_at
         return found
+
+
+def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:
+    """The CAs for gRPC, and until when they are the right ones.
+
+    Of two copies of a CA, its BoringSSL takes the first, also if only the other one is valid.
+    """
+    now, changes, valid = time.time(), [math.inf], bundle or b""
+    for text, fields in x509.fields_in(valid):
+        changes += [moment for moment in (fields.valid_from, fields.valid_until) if moment >= now]
+        if not fields.valid_from <= now <= fields.valid_until:
+            valid = valid.replace(text, b"")
+    return valid if _CERTIFICATE in valid else bundle, min(changes)
 
 
 def _path(field: str, name: str | os.PathLike[str]) -> Path:
@@ -149,7 +184,7 @@ def _content(field: str, path: Path) -> bytes:
         data = path.read_bytes()
     except OSError as problem:
         raise CredentialsError(field, f"cannot read {path}: {problem.strerror}") from None
-    if _CONTENTS[field] not in data:
+    if (_KEY if field == "key" else _CERTIFICATE) not in data:
         what = "private key" if field == "key" else "certificate"
         raise CredentialsError(
             field,

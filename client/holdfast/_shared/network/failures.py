@@ -41,6 +41,8 @@ _BY_REASON: Final = {
     " certificate, or correct the clock",
     "BAD_CERTIFICATE": "it rejects our certificate, which is for another host or by its clock not valid yet:"
     " check the certificate and the clocks",
+    "CERTIFICATE_UNKNOWN": "it rejects our certificate, perhaps by a name constraint of its CA: the node logs"
+    " the cause",
     "UNSUPPORTED_CERTIFICATE": "it rejects the key usage of our certificate: clients need clientAuth, nodes"
     " serverAuth too",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it sent no certificate, and this port is for nodes only",
@@ -64,8 +66,8 @@ def _verification(problem: ssl.SSLCertVerificationError) -> str:
         return f"is not valid yet: wait, or correct {clock}"
     if problem.verify_code in _UNKNOWN_ISSUER:
         return (
-            "is signed by a CA that is not in our CA file: give a CA file with its root, and put any"
-            " intermediates behind the certificate"
+            "is signed by a CA that is not in our CA file: give a CA file with its issuer or root, and put"
+            " any intermediates behind the certificate"
         )
     if problem.verify_code in _WRONG_HOST:
         host = problem.verify_message.rpartition(" ")[2].rstrip(".")
@@ -120,8 +122,8 @@ async def _after_handshake(
     if credentials.pem.cert is None:
         return _NEEDS_CERTIFICATE
     return (
-        "it rejects our certificate, which has expired, is not valid yet, lacks the usage clientAuth or is"
-        " not signed by its CA: `holdfast certs show FILE` shows dates and issuer"
+        "it rejects our certificate, which has expired, is not valid yet, lacks the usage clientAuth, or is"
+        " not signed by its CA within that CA's name constraints: the node logs the cause as `tls.refused`"
     )
 
 

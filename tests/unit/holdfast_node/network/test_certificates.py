@@ -5,17 +5,23 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
+import time
+from ipaddress import ip_network
+from pathlib import Path
 from types import SimpleNamespace
 
 import holdfast
 import pytest
+from cryptography import x509
+from holdfast._shared.network import credentials, failures
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast._shared.network.failures import explain
 from holdfast_node.config import ConfigError
 from holdfast_node.network import certificates
 from holdfast_node.network.certificates import NodeCertificates
 
-from tests.certificates import Certificates
+from tests.certificates import CLIENT, SERVER, Certificates, issue
+from tests.certificates import HERE as LOOPBACK
 from tests.one_node import config_of, one_node
 from tests.unit.holdfast_raft.peers import Node, running, say, until
 
@@ -68,7 +74,9 @@ def test_wrong_files_never_replace_those_that_work(ca, monkeypatch):
 def unchecked(tls):
     """The TLS of a node that does not check its own certificate."""
     context = CredentialFiles(tls).current.client_context
-    return SimpleNamespace(dialling_context=lambda: context, explain=explain, objection=lambda *_: "")
+    return SimpleNamespace(
+        dialling_context=lambda: context, explain=explain, read=bool, objection=lambda *_: ""
+    )
 
 
 def node(number, tls):
@@ -159,3 +167,69 @@ def test_a_chain_of_another_tool_serves_and_ends_with_its_intermediate(tmp_path)
     assert round((own.valid_until - own._loaded.valid_from) / 86_400) == 2
     with pytest.raises(ConfigError, match="use RSA, P-256 or P-384"):
         NodeCertificates(config_of(tmp_path, tls=issued(tmp_path, "holdfast-node", "P-521", 9, "root")))
+
+
+def node_of(folder, ca, **fields):
+    return issue(folder, "holdfast-node", by=ca, usages=(SERVER, CLIENT), hosts=[LOOPBACK], **fields)
+
+
+def test_an_intermediate_is_the_anchor_for_grpc_and_for_ssl(tmp_path, caplog):
+    """Its sister is not trusted, and the node logs why."""
+    root = issue(tmp_path, "root")
+    ours, sister = issue(tmp_path, "ours", by=root), issue(tmp_path, "sister", by=root)
+    config = config_of(tmp_path / "data", tls=node_of(tmp_path, ours).table(ours))
+    own, other = (issue(tmp_path, "admin", by=ca, usages=[CLIENT]).tls(ours) for ca in (ours, sister))
+
+    async def main():
+        async with one_node(config), holdfast.connect(config.address, tls=own, timeout_s=30) as client:
+            await client.put("k", "v")
+            assert await failures.diagnose(config.address, CredentialFiles(own).current) == ""
+            with pytest.raises(holdfast.TlsError):
+                await holdfast.connect(config.address, tls=other)
+
+    asyncio.run(main())
+    assert caplog.text.count("tls.refused") == 1
+
+
+def test_files_that_only_grpc_rejects_are_not_used(tmp_path):
+    """OpenSSL accepts both."""
+    root = issue(
+        tmp_path, "root", more=[x509.NameConstraints([x509.IPAddress(ip_network("127.0.0.0/8"))], None)]
+    )
+    for_key_agreement = x509.KeyUsage(*[False] * 4, True, *[False] * 4)
+
+    with pytest.raises(
+        ConfigError, match=r"gRPC, which nodes and the SDK use, cannot .*\(.*name constraint.*\)"
+    ):
+        NodeCertificates(config_of(tmp_path, tls=node_of(tmp_path, root).table(root)))
+    with pytest.raises(credentials.CredentialsError, match="digitalSignature"):
+        CredentialFiles(issue(tmp_path, "a", by=root, usages=[CLIENT], more=[for_key_agreement]).tls(root))
+
+
+def test_an_old_copy_of_the_root_locks_nobody_out(tmp_path, monkeypatch):
+    """Whether it has expired or expires while the files are in use. The expiry is that of the last copy."""
+    root = issue(tmp_path, "root", seconds=9e6)
+    copies = [issue(tmp_path, "root", key=root.key, seconds=seconds) for seconds in (-1, 1000)]
+    texts = [Path(each.file).read_bytes() for each in (*copies, root)]
+    Path(root.file).write_bytes(b"".join(texts))
+    own = NodeCertificates(config_of(tmp_path, tls=node_of(tmp_path, root).table(root)))
+    assert own.valid_until == root.certificate.not_valid_after_utc.timestamp()
+
+    files = CredentialFiles(holdfast.Tls(root.file))
+    monkeypatch.setattr(credentials, "time", SimpleNamespace(time=lambda: time.time() + 2000))
+    assert files.reload().pem.ca.strip() == b"".join(texts[2:]).strip()
+
+
+def test_an_open_link_ends_with_its_certificate(ca):
+    """Its hello, which holds the proof for forwarded calls, is forgotten."""
+
+    async def main():
+        first, second = loaded(ca, ca.node("holdfast-node-1")), loaded(ca, ca.node())
+        one, two = node(1, first), node(2, second)
+        async with running(one, two):
+            await two.seen.until_told("connected")
+            second.revoked = frozenset(first.own.keys[:1])
+            await two.seen.until_told("disconnected")
+            assert two.transport.last_hello(1) is None
+
+    asyncio.run(main())

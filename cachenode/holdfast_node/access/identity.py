@@ -1,0 +1,166 @@
+"""Whose a certificate is. `identify` decides it for every port, and for a node's own files.
+
+TLS has verified the chain before. `Trust.read` notes, once, what cannot change while a connection is open.
+`identify` adds what can: the members, the revoked keys and the time. See docs/operations/tls.md#who-is-who.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import time
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.network.x509 import Fields
+
+from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
+from holdfast_node.access.table import NAME
+
+ANY_NODE: Final = 0
+_NUMBERS: Final = re.compile(r"(?=([1-9][0-9]{0,4}))")
+_NO_IDS: Final[frozenset[int]] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, weakref_slot=True)
+class Certificate:
+    """A verified certificate.
+
+    Attributes:
+        keys: its own, then those of its CAs.
+        common_name: the last one, as in etcd; empty if it has none.
+        hosts: the DNS names and IP addresses among its alternative names.
+        valid_until: when the first certificate of its chain expires.
+        ids: the nodes that its names stand for, or ANY_NODE.
+        why_no_node, why_no_user: what it lacks for each, apart from names; empty: nothing.
+    """
+
+    keys: tuple[str, ...]
+    common_name: str
+    hosts: tuple[str, ...]
+    valid_until: float
+    ids: frozenset[int]
+    why_no_node: str
+    why_no_user: str
+
+
+class Holder(NamedTuple):
+    """Who has shown a certificate.
+
+    Attributes:
+        name: of a user, or NODE, or ANONYMOUS. JOINING: it would be a node, but no member fits.
+        problem: why it is neither a user nor a node, to follow "the certificate".
+        is_shut_out: nothing is served to it, whether rights are on or off, and whatever token it has. A
+            JOINING one may still ask for its id.
+    """
+
+    name: str = ANONYMOUS
+    problem: str = ""
+    is_shut_out: bool = False
+
+
+class Trust(NamedTuple):
+    """What a node's files and settings say. The CAs: by key, when the last copy of each expires."""
+
+    node_names: Sequence[str]
+    node_cas: Mapping[str, float]
+    client_cas: Mapping[str, float]
+
+    def read(self, decoded: Mapping[str, Any], chain: Sequence[Fields]) -> Certificate | None:
+        """decoded: by `ssl`. chain: starts with the certificate. None: it has none of these CAs."""
+        # The nearest CA decides, so one that is below the nodes' CA cannot issue nodes.
+        ca = next((c.key for c in chain if c.key in self.node_cas or c.key in self.client_cas), None)
+        if ca is None:
+            return None
+        common = [name for part in decoded.get("subject", ()) for kind, name in part if kind == "commonName"]
+        others = decoded.get("subjectAltName", ())
+        dns = [name.lower() for kind, name in others if kind == "DNS" and not _ip_address(name)]
+        addresses = [_ip_address(name.strip()) for kind, name in others if kind == "IP Address"]
+        why_no_node = why_no_user = ""
+        if ca not in self.node_cas:
+            why_no_node = "is signed by a CA of tls.client_ca_file, which cannot issue nodes"
+        elif not all(each.has_both_usages for each in chain):
+            why_no_node = "lacks the key usage serverAuth or clientAuth: a node needs both"
+        if ca not in self.client_cas:
+            why_no_user = "is signed by the CA of the nodes: clients need one of tls.client_ca_file"
+        return Certificate(
+            keys=tuple(each.key for each in chain),
+            common_name=common[-1] if common else "",
+            hosts=(*dns, *addresses),
+            valid_until=min(map(self.end_of, chain)),
+            ids=self._ids([*common[-1:], *dns]),
+            why_no_node=why_no_node,
+            why_no_user=why_no_user,
+        )
+
+    def end_of(self, fields: Fields) -> float:
+        """When a certificate expires. A CA that was renewed with its key lasts as long as its last copy."""
+        return max(fields.valid_until, self.node_cas.get(fields.key, 0), self.client_cas.get(fields.key, 0))
+
+    def _ids(self, names: Sequence[str]) -> frozenset[int]:
+        found: set[int] = set()
+        for name in map(str.lower, filter(str.isascii, names)):
+            for pattern in map(str.lower, self.node_names):
+                if not fnmatchcase(name, pattern.replace("{node}", "*")):
+                    continue
+                if "{node}" not in pattern:
+                    return frozenset((ANY_NODE,))
+                numbers = {digits[:size] for digits in _NUMBERS.findall(name) for size in range(1, 6)}
+                found.update(int(n) for n in numbers if fnmatchcase(name, pattern.replace("{node}", n)))
+        return frozenset(found) or _NO_IDS
+
+
+def identify(certificate: Certificate, members: Mapping[int, str], revoked: Collection[str]) -> Holder:
+    """members: their advertised addresses, by id. revoked: keys."""
+    for key in certificate.keys:
+        if key in revoked:
+            return Holder(problem=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
+    if time.time() > certificate.valid_until:
+        return Holder(problem="or its CA has expired: renew it", is_shut_out=True)
+    if certificate.ids and not certificate.why_no_node:
+        return _as_node(certificate, members)
+    if certificate.why_no_user:
+        return Holder(problem=certificate.why_no_user, is_shut_out=True)
+    name = certificate.common_name
+    if NAME.fullmatch(name):
+        return Holder(name)
+    found = f"the common name {name[:80]!r}" if name else "no common name"
+    return Holder(
+        problem=f"has {found}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
+        " common name, or use an API token"
+    )
+
+
+def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:
+    ids = certificate.ids
+    addresses = [address for node, address in members.items() if node in ids or ANY_NODE in ids]
+    if any(covers(certificate.hosts, address) for address in addresses):
+        return Holder(NODE)
+    if not addresses:
+        problem = f"is that of node {max(ids)}, which is not a member of the cluster: use that of a client"
+        return Holder(JOINING, problem, is_shut_out=True)
+    hosts = " or ".join(sorted({repr(host_of(address)) for address in addresses})[:3])
+    return Holder(JOINING, f"is not valid for {hosts}, the host that the node advertises: issue one for it")
+
+
+def covers(hosts: Collection[str], address: str) -> bool:
+    """Whether these names are valid for HOST:PORT. A wildcard stands for the first label (RFC 6125)."""
+    host = host_of(address)
+    if ip_address := _ip_address(host):
+        return ip_address in hosts
+    return host in hosts or f"*.{host.partition('.')[2]}" in hosts
+
+
+def host_of(address: str) -> str:
+    """Of HOST:PORT, as certificates name it."""
+    return address.rpartition(":")[0].strip("[]").rstrip(".").lower()
+
+
+def _ip_address(text: str) -> str:
+    """In its shortest form; empty if it is none."""
+    try:
+        return str(ipaddress.ip_address(text))
+    except ValueError:
+        return ""

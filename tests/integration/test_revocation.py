@@ -1,0 +1,136 @@
+"""Certificates that end, by revocation or with their node."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import ExitStack
+
+import grpc
+import holdfast
+import pytest
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import devices_pb2, devices_pb2_grpc, placement_pb2
+from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast.v1.placement_pb2_grpc import PlacementStub
+
+from tests.certificates import variables
+from tests.integration.prefix_client import PrefixClient
+from tests.integration.process_cluster import eventually
+from tests.integration.secured_cluster import SecuredCluster, all_connected
+
+pytestmark = pytest.mark.timeout(280)
+
+PUT = pb.PutRequest(key=pb.Key(key_text="k"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    found = SecuredCluster(tmp_path_factory.mktemp("revocation"), 2)
+    found.devices = found.add_device_ports()
+    try:
+        found.start(init=True)
+        all_connected(found)
+        found.run("plan pause --all")
+        yield found
+    finally:
+        found.close()
+
+
+def turn_rights_on(cluster):
+    all_connected(cluster)
+    cluster.token = cluster.token or cluster.run("auth enable")["secret"]
+    cluster.settle()
+
+
+def refusal(call, request):
+    with pytest.raises(grpc.RpcError) as failure:
+        call(request, timeout=30, wait_for_ready=True)
+    return failure.value.details()
+
+
+def is_refused(call, request, cause):
+    """A call can also meet the connection that is being closed."""
+    eventually(lambda: cause in refusal(call, request), f"refused: {cause}")
+
+
+def test_a_revoked_key_is_shut_out_everywhere_while_rights_are_off(cluster):
+    """On open connections of each kind, and after a restart. It can be undone."""
+    tls = cluster.certificates.client("thief")
+    with ExitStack() as stack:
+        channels = [stack.enter_context(node.channel(tls)) for node in cluster.nodes.values()]
+        client = stack.enter_context(holdfast.connect_blocking(cluster.endpoints, tls=tls, timeout_s=30))
+        client.put("k", "v")
+        watches = [PrefixClient(prefix=b"k").open(channel).catch_up() for channel in channels]
+        key = cluster.run(f"certs revoke {tls.cert}")["key"]
+        cluster.settle()
+        cluster.run("put k secret")
+
+        assert [(watch.end()[0], b"secret" in watch.table.values()) for watch in watches] == [
+            ("UNAVAILABLE", False)
+        ] * 2
+        with pytest.raises(holdfast.UnauthenticatedError, match="the certificate is revoked"):
+            client.get("k")
+        node = cluster.nodes[2]
+        address, node.address = node.address, cluster.devices[1]
+        device = devices_pb2_grpc.DevicesStub(stack.enter_context(node.channel(tls)))
+        node.address = address
+        is_refused(device.Get, devices_pb2.DevicesGetRequest(), "is revoked")
+        node.stop()
+        cluster.start()
+        for channel in channels:
+            is_refused(
+                CacheStub(channel).Put, PUT, f"UNAUTHENTICATED: the certificate is revoked (key {key})"
+            )
+        assert [(row["key"], row["name"]) for row in cluster.run("certs revoked")] == [(key, "thief")]
+        eventually(lambda: key in (line.get("certificate") for line in cluster.audit()), "it is recorded")
+
+        cluster.run(f"certs unrevoke {key}")
+        cluster.settle()
+        client.put("k", "again")
+
+
+def test_a_key_in_use_is_revoked_only_after_its_renewal(cluster, tmp_path):
+    """The old files then never come back into use."""
+    files = [cluster.environment[f"HOLDFAST_TLS_{name}_FILE"] for name in ("CERT", "KEY")]
+    old = [shutil.copy(file, tmp_path) for file in files]
+
+    assert "in use by nodes 1, 2" in str(cluster.run(f"certs revoke {old[0]}", 3))
+    assert "you are connected with this key" in str(cluster.run(f"certs revoke {cluster.tls.cert}", 3))
+    cluster.certificates.node()
+    eventually(lambda: "key" in cluster.run(f"certs revoke {old[0]}", None), "the links are renewed")
+    cluster.settle()
+    new = [shutil.copy(file, f"{file}.new") for file in files]
+    for source, target in zip(old, files, strict=True):
+        shutil.copy(source, target)
+    eventually(lambda: "is revoked" in cluster.nodes[1].ask("/readyz")[1], "the old files are refused")
+    for source, target in zip(new, files, strict=True):
+        shutil.copy(source, target)
+
+
+def test_a_certificate_with_an_id_begins_and_ends_with_its_member(cluster):
+    """Before, it can only join; afterwards not even that."""
+    turn_rights_on(cluster)
+    table = cluster.certificates.node("holdfast-node-3")
+    with cluster.nodes[1].channel(holdfast.Tls(*table.values())) as channel:
+        put = CacheStub(channel).Put
+        is_refused(put, PUT, "node 3, which is not a member")
+        cluster.environment |= variables(table)
+        cluster.join()
+        with cluster.nodes[2].channel(holdfast.Tls(*table.values())) as other:
+            watch = PrefixClient(prefix=b"k").open(other).catch_up()
+            cluster.nodes.pop(3).kill()
+            eventually(lambda: "error" not in cluster.run("node remove 3", None), "node 3 is removed")
+            assert watch.end()[0] == "UNAVAILABLE"
+        is_refused(put, PUT, "node 3, which is not a member")
+        again = placement_pb2.JoinClusterRequest(address="127.0.0.1:1", incarnation=1, program_level=99)
+        is_refused(PlacementStub(channel).JoinCluster, again, "this would be node 4")
+
+
+def test_a_certificate_for_another_host_can_only_join_there(cluster):
+    """It reads no key, and takes no member's address."""
+    turn_rights_on(cluster)
+    with cluster.nodes[1].channel(cluster.certificates.client("holdfast-node", hosts=("new",))) as channel:
+        join = placement_pb2.JoinClusterRequest(address="127.0.0.1:1", incarnation=1, program_level=99)
+
+        assert "UNAUTHENTICATED: the certificate is not valid for" in refusal(CacheStub(channel).Put, PUT)
+        assert "not valid for '127.0.0.1:1'" in refusal(PlacementStub(channel).JoinCluster, join)

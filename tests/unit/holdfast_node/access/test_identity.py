@@ -1,0 +1,114 @@
+"""Whose a certificate is, after a real handshake with the context of the port for clients."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+from cryptography.x509 import DNSName, RFC822Name, UniformResourceIdentifier
+from holdfast._shared.network.credentials import CredentialFiles
+from holdfast_node.access import identity
+from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.trial_handshakes import by_openssl
+from holdfast_raft.transport.handshake_codec import Hello
+
+from tests.certificates import CLIENT, HERE, SERVER, issue
+from tests.one_node import config_of
+
+BOTH = (SERVER, CLIENT)
+NAMES = "cache-{node}.test,any.test"
+HELLO = Hello("test", 1, 1, "", "", 0, "", address="127.0.0.1:1")
+
+
+class Company:
+    """A root, and a node that trusts it. has_client_ca: clients have a CA below that root."""
+
+    def __init__(self, folder, *, has_client_ca=False):
+        self.root = issue(folder, "root")
+        self.issue = partial(issue, folder, by=self.root)
+        self.clients = self.issue("clients", seconds=5e6)
+        table = self.issue("cache-1.test", usages=BOTH, hosts=[HERE]).table(self.root)
+        table |= {"node_names": NAMES, "client_ca_file": self.clients.file if has_client_ca else ""}
+        self.node = NodeCertificates(config_of(folder, tls=table))
+        self.node.members = {1: "127.0.0.1:1", 12: "Far.Example.:1"}
+
+    def shown(self, issued, context=None):
+        client = CredentialFiles(issued.tls(self.root)).current.client_context
+        return self.node.read(by_openssl(client, context or self.node.serving_context(), "127.0.0.1"))
+
+    def holder(self, *names, **fields):
+        return self.node.holder(self.shown(self.issue(*names, **fields)))
+
+
+@pytest.fixture(scope="module")
+def company(tmp_path_factory):
+    return Company(tmp_path_factory.mktemp("company"))
+
+
+@pytest.mark.parametrize(
+    ("names", "usages", "hosts", "name", "is_shut_out"),
+    [
+        (["cache-1.test"], BOTH, [HERE], NODE, False),
+        ([], BOTH, [DNSName("Cache-12.test"), DNSName("*.example")], NODE, False),
+        (["any.test"], BOTH, [DNSName("far.example")], NODE, False),
+        (["agent"], [CLIENT], [HERE, DNSName("cache-1.test")], "agent", False),
+        (["cache-1.test", "agent"], BOTH, [HERE], "agent", False),
+        (["cache-01.test"], BOTH, [HERE], "cache-01.test", False),
+        (["cache-12.test"], BOTH, [HERE], JOINING, False),
+        (["cache-1.test"], BOTH, [DNSName("127.0.0.1")], JOINING, False),
+        (["any.test"], BOTH, [DNSName("new.example")], JOINING, False),
+        (["cache-2.test"], BOTH, [HERE], JOINING, True),
+        (["Users", "ann@example.com"], [CLIENT], [], "ann@example.com", False),
+    ],
+)
+def test_a_node_needs_usages_name_and_host_of_a_member(company, names, usages, hosts, name, is_shut_out):
+    """Of several common names the last one counts."""
+    holder = company.holder(*names, usages=usages, hosts=hosts)
+
+    assert (holder.name, holder.is_shut_out) == (name, is_shut_out)
+
+
+@pytest.mark.parametrize("names", [["Billing Service"], ["Zoë"], [NODE], ["admin", "admin\0"], []])
+def test_a_subject_that_names_no_user_is_told_so(company, names):
+    """It may still use a token."""
+    hosts = [UniformResourceIdentifier("spiffe://example/admin"), RFC822Name("admin@example.com")]
+    holder = company.holder(*names, usages=[CLIENT], hosts=hosts)
+
+    assert (holder.name, holder.is_shut_out) == (ANONYMOUS, False)
+    assert (f"common name {names[-1]!r}" if names else "no common name") in holder.problem
+
+
+def test_the_port_for_nodes_needs_both_usages_too(company):
+    """TLS checks only the one for clients there."""
+    issued = company.issue("cache-1.test", usages=[CLIENT], hosts=[HERE])
+
+    assert "serverAuth" in company.node.objection(
+        company.shown(issued, company.node.accepting_context()), HELLO
+    )
+
+
+def test_each_ca_issues_only_its_own_kind(tmp_path):
+    """Also if that of the clients is below that of the nodes. Its end is the one to warn of."""
+    company = Company(tmp_path, has_client_ca=True)
+    node = company.node
+    forged = company.issue("cache-1.test", by=company.clients, usages=BOTH, hosts=[HERE])
+
+    assert node.holder(company.shown(forged)).name == "cache-1.test"
+    assert "cannot issue nodes" in node.objection(company.shown(forged, node.accepting_context()), HELLO)
+    assert company.holder("admin", usages=[CLIENT]).is_shut_out
+    assert node.valid_until == company.clients.certificate.not_valid_after_utc.timestamp()
+
+
+def test_a_certificate_ends_with_its_key_and_with_its_ca(company, monkeypatch):
+    """By revocation and by expiry."""
+    first = company.issue("app", by=company.clients, usages=[CLIENT])
+    again = company.shown(company.issue("other", key=first.key, usages=[CLIENT]))
+    shown = company.shown(first)
+
+    for certificate, key in ((again, shown.keys[0]), (shown, shown.keys[1])):
+        assert identity.identify(certificate, {}, {key}).is_shut_out
+    monkeypatch.setattr(identity, "time", SimpleNamespace(time=lambda: time.time() + 6e6))
+    assert [company.node.holder(each).is_shut_out for each in (shown, again)] == [True, False]
