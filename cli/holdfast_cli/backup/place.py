@@ -1,6 +1,6 @@
 """Checks the name of a place before fsspec gets it, which takes nearly any text for a local folder.
 
-Invariant: no refusal repeats any part of the name, which may hold a secret. An accepted name may be printed.
+Invariant: no refusal repeats any part of the name, which may hold a secret.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ _URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+_.-]+)://([^/]*)(.*)", re.DOTALL)
 _LOCAL: Final = ("file", "local")
 # There the text before an @ names an account or a container.
 _WITH_USER: Final = ("abfs", "abfss", "az", "ftp", "hdfs", "sftp", "smb", "ssh", "webhdfs")
+# The one form with a secret that works: fsspec logs in with it.
+_LOGIN: Final = re.compile(r"^((?:s?ftp|smb|ssh|webhdfs)://[^/:@]+):[^/?#]*@(?=[^/@]+(/[^@]*)?\Z)")
 _PARAMETER: Final = re.compile(r"[?&;#].*=", re.DOTALL)
 _PASSWORD: Final = re.compile(r":.*@", re.DOTALL)
 # One letter before the colon is a drive of Windows.
@@ -21,10 +23,12 @@ _MISSPELT: Final = re.compile(r"(?!file:/|[A-Za-z]:)[^/\\]*:|.*://|(s3a?|gc?s|az
 _EXAMPLE: Final = "s3://bucket/backups"
 
 
-def check(place: str) -> None:
-    """Raises CommandError unless this is a folder, or the URL of one store without credentials."""
-    if problem := _problem(place):
+def check(place: str) -> str:
+    """The name as it may be printed. Raises CommandError unless it is a folder, or the URL of one store."""
+    shown = _LOGIN.sub(r"\1@", place)
+    if problem := _problem(shown):
         raise CommandError(problem)
+    return shown
 
 
 def _problem(place: str) -> str:

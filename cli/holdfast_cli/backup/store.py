@@ -79,11 +79,12 @@ class Folder:
     """
 
     def __init__(self, url: str, key: Key | None = None) -> None:
-        place.check(url)
         self.key = key
-        self.shown = url.removesuffix(f"/{MANIFEST}").rstrip("/") or url
+        self._url = url.removesuffix(f"/{MANIFEST}").rstrip("/") or url
+        place.check(url)
+        self.shown = place.check(self._url)
         with _using(self.shown):
-            self._fs, self._path = fsspec.core.url_to_fs(self.shown)
+            self._fs, self._path = fsspec.core.url_to_fs(self._url)
         self._is_local = isinstance(self._fs, LocalFileSystem)
         self.name: str = self._path.rpartition("/")[2]
         self.named_cluster, self.named_ms = "", 0
@@ -102,7 +103,7 @@ class Folder:
     def new_backup(self, cluster_id: str, now_ms: int) -> Folder:
         """The folder for a backup, which can be written and listed. Only its owner can read it."""
         when = datetime.fromtimestamp(now_ms / 1000, UTC).strftime(_TIME)[:-3]
-        found = Folder(f"{self.shown}/{cluster_id}-{when}Z", self.key)
+        found = Folder(f"{self._url}/{cluster_id}-{when}Z", self.key)
         with _using(self.shown):
             if self._is_local:
                 Path(found._path).mkdir(mode=0o700, parents=True)
@@ -117,7 +118,7 @@ class Folder:
         names = self._names()
         if any(map(_OURS.fullmatch, names)):
             return [self]
-        return [Folder(f"{self.shown}/{name}", self.key) for name in sorted(names) if _FOLDER.fullmatch(name)]
+        return [Folder(f"{self._url}/{name}", self.key) for name in sorted(names) if _FOLDER.fullmatch(name)]
 
     # ---- a backup ----
 

@@ -41,4 +41,9 @@ def test_a_doubtful_place_is_refused_and_not_repeated(place, cause):
 )  # fmt: skip
 def test_usual_places_are_accepted(place):
     """Colons and @ have harmless uses."""
-    check(place)
+    assert check(place) == place
+
+
+def test_a_login_that_earlier_releases_took_still_works_and_is_not_shown():
+    """A schedule with such a place must not start to fail."""
+    assert check("sftp://ann:SEC@RET@host:22/b") == "sftp://ann@host:22/b"
