@@ -163,7 +163,7 @@ def test_a_watch_leaves_a_frozen_node(cluster, devices):
             os.kill(cluster.nodes[leader].pid, signal.SIGSTOP)
             try:
                 devices.update("frozen", {"a": 1})
-                assert watch.next(45).patch == {"a": 1}  # gRPC's keepalives take 70 s
+                assert watch.next(10).patch == {"a": 1}  # gRPC's keepalive takes 15 s
             finally:
                 os.kill(cluster.nodes[leader].pid, signal.SIGCONT)
     cluster.wait_ready()
