@@ -188,11 +188,20 @@ groups:
           action: "/readyz names the cause. Correct the files before a restart: the node would not start."
       - alert: HoldfastInsecure
         expr: holdfast_insecure == 1
-        for: 15m
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} accepts plaintext from other machines"
-          action: "Anyone who reaches it can read and change everything. Move the cluster to TLS."
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} is open to strangers"
+          action: "Anyone who reaches it can read and change everything. /readyz says why: use TLS, or turn rights on."
+      - alert: HoldfastRightsTurnedOff
+        expr: >-
+          max by (cluster) (holdfast_auth_enabled) == 0
+          and max by (cluster) (max_over_time(holdfast_auth_enabled[1d])) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} had rights within the last day, and has none now"
+          action: "Every client that can connect may do everything. Run holdfast auth enable, and read the audit logs."
       - alert: HoldfastRightsStale
         expr: holdfast_auth_stale == 1
         for: 1m

@@ -20,7 +20,9 @@ import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
+
+from holdfast._redaction import redact
 
 if TYPE_CHECKING:
     from holdfast_node.config import Config
@@ -75,7 +77,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             config = nodes[options.process - 1]
         _run(config)
     except (ConfigError, StartRefusedError) as problem:
-        print(f"holdfast: {problem}", file=sys.stderr)  # noqa: T201 - the error message of the program
+        print(redact(f"holdfast: {problem}"), file=sys.stderr)  # noqa: T201 - the error message of the program
         return 1
     return 0
 
@@ -117,8 +119,13 @@ def _settled() -> None:
     gc.enable()
 
 
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        super().error(redact(message))
+
+
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m holdfast_node", description="Runs one Holdfast node.")
+    parser = _Parser(prog="python -m holdfast_node", description="Runs one Holdfast node.")
     parser.add_argument("--config", type=Path, help="TOML file; see docs/reference/config.md")
     parser.add_argument(
         "--init", action="store_true", default=None,

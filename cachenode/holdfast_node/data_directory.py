@@ -60,6 +60,10 @@ RESTORE_OR_RESET = (
     "restore it from a backup of this directory. If there is none, `holdfast node reset` sets the directory"
     " aside, and the node can join again as a new one"
 )
+_AFTER_RESET = (
+    "If the data is lost or was reset, join as a new node: replace `node`, [[nodes]] and [[namespaces]] by"
+    " `join` and `advertise`"
+)
 # What an interrupted first start may leave behind.
 _HARMLESS = frozenset({LOCK, NODE + _TEMPORARY, "lost+found"})
 
@@ -386,7 +390,10 @@ def shape_of(shards: ShardMap) -> list[Any]:
 def _remedy(path: Path, problem: OSError) -> str:
     """Advice for a directory or file that cannot be opened; '': none."""
     if isinstance(problem, FileNotFoundError):
-        return ". Is its disk mounted, and `data_dir` right? --init is only for a node that never had data"
+        return (
+            ". Is its disk mounted, and `data_dir` right? --init is only for a node that never had data."
+            f" {_AFTER_RESET}"
+        )
     if isinstance(problem, PermissionError):
         with contextlib.suppress(OSError):
             return f". It belongs to user {path.stat().st_uid}, this process runs as user {os.geteuid()}"
@@ -447,6 +454,11 @@ def _check_identity(
         raise DirectoryRefusedError(
             f"data directory {path} belongs to node {identity.node}, the configuration names node {node}:"
             " correct `node` or `data_dir`"
+            + (
+                ""
+                if first_shape
+                else ". That node has joined: it needs `join` in place of `node` and the lists"
+            )
         )
     if first_shape and not shape:
         raise DirectoryRefusedError(
@@ -461,13 +473,19 @@ def _check_identity(
 
 
 def _own_entries(path: Path) -> list[Path]:
-    """What a node has put into its directory. The host's other `processes` have their folders there too."""
-    entries = {*path.iterdir()} - {*path.glob("process-[0-9]*")} if path.exists() else ()
+    """What a node has put into its directory. `processes` and `node reset` have their folders there too."""
+    apart = {*path.glob("process-[0-9]*"), *path.glob("reset-[0-9]*")}
+    entries = {*path.iterdir()} - apart if path.exists() else ()
     return sorted(entry for entry in entries if entry.name not in _HARMLESS)
 
 
-def refuse_strangers(path: Path) -> None:
-    """Raises DirectoryRefusedError if a directory without a node contains files that no first start left."""
+def check_new(path: Path) -> None:
+    """Raises DirectoryRefusedError unless a new node can be made here. Changes nothing."""
+    nearest = next(folder for folder in (path, *path.absolute().parents) if os.path.lexists(folder))
+    if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
+        raise DirectoryRefusedError(
+            f"data directory {path} cannot be used: user {os.geteuid()} cannot create files in {nearest}"
+        )
     strangers = [entry.name for entry in _own_entries(path)]
     if strangers:
         raise DirectoryRefusedError(
@@ -486,9 +504,9 @@ def _make(
     if not init:
         raise DirectoryRefusedError(
             f"data directory {path} contains no node. For a new node, start with --init. If this node had"
-            " data before, do not: its disk is missing"
+            f" data before, do not: its disk is missing. {_AFTER_RESET}"
         )
-    refuse_strangers(path)
+    check_new(path)
     document = {
         "format": FORMAT + level,
         **({"active_level": level, "cluster_incarnation": 0} if level else {}),

@@ -1,7 +1,7 @@
 """Sets up logging to standard error, as text or as JSON.
 
 A message has the form `component.event key=value`. JSON output is one object on each line with the fields
-time, level, logger and message.
+time, level, logger and message. Neither form shows secrets.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ import json
 import logging
 import sys
 import time
+
+from holdfast._redaction import redact
 
 
 class JsonFormatter(logging.Formatter):
@@ -20,10 +22,10 @@ class JsonFormatter(logging.Formatter):
             "time": _utc(record.created),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": record.getMessage(),
+            "message": redact(record.getMessage()),
         }
         if record.exc_info:
-            document["exception"] = self.formatException(record.exc_info)
+            document["exception"] = redact(self.formatException(record.exc_info))
         return json.dumps(document)
 
 
@@ -34,7 +36,7 @@ class TextFormatter(logging.Formatter):
         line = f"{_utc(record.created)} {record.levelname:<7} {record.name} {record.getMessage()}"
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)
-        return line
+        return redact(line)
 
 
 def set_up(level: str, form: str) -> None:
@@ -44,6 +46,7 @@ def set_up(level: str, form: str) -> None:
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
+    sys.excepthook = lambda *problem: root.critical("node.crashed", exc_info=problem)
 
 
 def _utc(seconds: float) -> str:

@@ -270,6 +270,7 @@ class NodeParts:
             tls=config.tls_mode,
             call_proof=self._forwarder.proof,
             insecure=bool(config.exposed()),
+            admits_strangers=config.admits_strangers,
         )
         resolve = self._forwarder.lookups.addresses
         return TcpTransport(

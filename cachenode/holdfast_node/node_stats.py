@@ -7,6 +7,7 @@ request. One source for all of them keeps `node list`, /metrics and /readyz cons
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
@@ -40,7 +41,14 @@ from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.figures import ShardFigures
 from holdfast_node.shard.group_clock import median
 
+log = logging.getLogger(__name__)
+
 INSECURE = "insecure: this node accepts plaintext from other machines"
+OPEN = (
+    "insecure: anyone who reaches this node can read and change everything, because rights are off and it"
+    " asks for no client certificate. Run `holdfast auth enable`, or set tls.require_client_cert = true"
+)
+OPEN_METRICS = "open_metrics: anyone can read /metrics until you run `holdfast auth enable`"
 
 
 class Peers(Protocol):
@@ -68,7 +76,7 @@ class NodeStats:
         self.backups = BackupTimes(directory)
         self._tls = tls
         self._gate = gate
-        self._is_insecure = bool(config.exposed())
+        self._is_plain, self._admits_strangers = bool(config.exposed()), config.admits_strangers
         self._config = config
         self._version = version
         self._driver = driver
@@ -78,6 +86,28 @@ class NodeStats:
         self.differences = Differences(directory)
         self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
         self.closing = False
+        self._logged: list[str] = []
+        self._had_rights = gate.enabled
+        gate.listeners.add(self._log_openings)
+        self._log_openings()
+
+    @property
+    def _is_insecure(self) -> bool:
+        return self._is_plain or (self._admits_strangers and self._gate.is_off)
+
+    def _openings(self) -> list[str]:
+        """What strangers can do here at present."""
+        found = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
+        return [OPEN_METRICS] if self._gate.is_off and not (found or self._config.open_metrics) else found
+
+    def _log_openings(self) -> None:
+        """Logs when rights go off, and what strangers can do, whenever it begins."""
+        if self._had_rights and not self._gate.enabled:
+            log.warning("access.off: rights were turned off; every client that can connect may do everything")
+        before, self._logged, self._had_rights = self._logged, self._openings(), self._gate.enabled
+        for text in self._logged:
+            if text not in before:
+                log.warning("node.%s", text)
 
     # ---- placement_service.Cluster ------------------------------------------------------
 
@@ -123,7 +153,7 @@ class NodeStats:
             clock_offset_ms=offsets.get(node, 0),
             program_level=hello.program_level if hello is not None else None,
             tls=(hello.tls or "off") if hello is not None else "",
-            insecure=hello is not None and hello.insecure,
+            insecure=hello is not None and (hello.insecure or (hello.admits_strangers and self._gate.is_off)),
             keys=certificate.keys if certificate else (),
         )
 
@@ -168,7 +198,7 @@ class NodeStats:
             self._is_in_cluster(),
             self._driver.disk_shortage(),
             (
-                *([INSECURE] if self._is_insecure else ()),
+                *self._openings(),
                 *(self._tls.warnings() if self._tls else ()),
                 *self._gate.warnings(),
                 *self.other_cluster.problems(),

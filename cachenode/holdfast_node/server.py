@@ -32,7 +32,8 @@ from holdfast_raft.wal.records import WalDamaged
 from holdfast_raft.wal.wal import Wal, WalOptions
 
 from holdfast_node import node_messages
-from holdfast_node.config import Config, ConfigError, first_map, split_address
+from holdfast_node.access.identity import ANY_NODE
+from holdfast_node.config import Config, ConfigError, first_map, peer_address, split_address
 from holdfast_node.data_directory import (
     ClusterExistsError,
     DataDirectory,
@@ -42,11 +43,10 @@ from holdfast_node.data_directory import (
 from holdfast_node.monitoring import health
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
-from holdfast_node.network.listener import PortInUseError
+from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.network.server import check_free
 from holdfast_node.node import joining
 from holdfast_node.node_parts import NodeParts, forwarder_of
-from holdfast_node.node_stats import INSECURE
 
 log = logging.getLogger(__name__)
 
@@ -132,10 +132,8 @@ async def _started(
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
 ) -> NodeParts:
-    if config.exposed():
-        log.warning("node.%s", INSECURE)
     config, joined = await joining.settle(
-        config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None)
+        config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None), _check_usable
     )
     directory = stack.enter_context(
         DataDirectory.open(
@@ -173,6 +171,23 @@ async def _started(
     await server.open_replicas()
     await server.meet_peers()
     return server
+
+
+def _check_usable(config: Config) -> list[int]:
+    """Raises what a start would raise about the certificate or a port. Returns the certificate's ids."""
+    ids = NodeCertificates(config).own.ids if config.tls is not None else {ANY_NODE}
+    host, port = split_address("address", config.address)
+    wanted = {
+        "gRPC": (host, port),
+        "HTTP": split_address("http_address", config.http_address),
+        "other nodes (`peer_port`)": split_address("address", peer_address(config.address, config.peer_port)),
+        "the direct path (`direct_port`)": (host, config.direct_port if config.direct else 0),
+        "devices (`device_port`)": (host, config.device_port),
+    }
+    for purpose, place in wanted.items():
+        for probe in bind(*place, purpose) if place[1] else ():
+            probe.close()
+    return [] if ANY_NODE in ids else sorted(ids)
 
 
 async def _is_first(work: Coroutine[Any, Any, None], event: asyncio.Event) -> bool:

@@ -26,12 +26,21 @@ load_on_use(__name__, "context", "context_file", "failures", "suggestions")
 _EXTRA = {"click", "rich", "tomlkit", "cryptography", "fsspec"}
 
 
+def _print_defect(_kind: object, problem: BaseException, _trace: object) -> None:
+    import traceback
+
+    from holdfast._redaction import redact
+
+    sys.stderr.write(redact("".join(traceback.format_exception(problem))))
+
+
 def main() -> None:
     """Entry point of the `holdfast` script."""
     if os.getpid() == 1:  # in a container, process 1 has no default action for SIGTERM
         signal.signal(signal.SIGTERM, lambda *_: os._exit(128 + signal.SIGTERM))
     elif signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C while modules load
+    sys.excepthook = _print_defect
     atexit.register(gc.freeze)  # spares every command a last search for garbage among all loaded modules
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # None if it is closed

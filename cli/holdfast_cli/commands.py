@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 import holdfast
 from click.core import ParameterSource
+from holdfast._redaction import redact
 from holdfast._shared.network.settings import VARIABLES, Tls, token_from_environment
 from holdfast.errors import HoldfastError, PreviousNotKeptError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -248,7 +249,7 @@ class Options:
         return self.output == "json"
 
     def __repr__(self) -> str:
-        return f"<Options {self.endpoints}, {self.output}, {self.timeout_s} s>"
+        return f"<Options {redact(self.endpoints)}, {self.output}, {self.timeout_s} s>"
 
 
 def _store_as(field: str) -> Callable[[click.Context, click.Parameter, Any], Any]:
@@ -407,5 +408,5 @@ def run(
 
 
 def note(text: str) -> None:
-    """Prints to stderr: progress, explanations, hints."""
-    click.echo(text, err=True)
+    """Prints to stderr: progress, explanations, hints. Secrets become ***."""
+    click.echo(redact(text, guess=False), err=True)

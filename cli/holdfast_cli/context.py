@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from holdfast._redaction import has_secret, redact
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError
 
@@ -78,13 +79,14 @@ def register(root: click.Group) -> None:
 
 
 def _new_name(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:
-    if not name.isprintable() or not name.strip() or name != name.strip() or len(name) > 64:
-        raise click.BadParameter(f"{name!r}: use 1 to 64 visible characters")
+    if not (name.isprintable() and 0 < len(name) <= 64) or name != name.strip() or has_secret(name):
+        raise click.BadParameter(f"{name!r}: use 1 to 64 visible characters, and no secret")
     return name
 
 
 def _fields(found: context_file.Context, current: str | None) -> dict[str, Any]:
-    return {**found._asdict(), "current": found.name == current}
+    shown = {field: value and redact(value, guess=False) for field, value in found._asdict().items()}
+    return {**shown, "current": found.name == current}
 
 
 def _used(options: Options, known: context_file.Contexts) -> str | None:
@@ -132,6 +134,12 @@ def add(
         "token_file": _typed(options, "token_file"),
     }
     wanted |= {f"tls_{field}": value for field, value in tls.items()}
+    for field, value in wanted.items():
+        if value and has_secret(value):
+            raise click.UsageError(
+                f"{field} contains a secret, and a context stores none: save a token in a file, and give"
+                " --token-file FILE"
+            )
     with context_file.changing() as document:
         tables = document.setdefault("contexts", {})
         if name in tables and not replace:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Sequence
 from typing import Any
 
 import click
+from holdfast._redaction import redact
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, CommandError
@@ -27,18 +29,19 @@ def asks_for_json(words: Sequence[str]) -> bool:
 
 
 def report(problem: click.ClickException, *, as_json: bool) -> None:
-    """Prints the problem to stderr."""
+    """Prints the problem to stderr, without secrets: click repeats what was typed."""
     if as_json:
         click.echo(json.dumps(failure_fields(problem)), err=True)
     else:
-        problem.show()
+        problem.show(text := io.StringIO())
+        click.echo(redact(text.getvalue()), err=True, nl=False)
 
 
 def failure_fields(problem: click.ClickException) -> dict[str, Any]:
     """The JSON fields of a failure."""
     cause = problem.cause if isinstance(problem, CommandError) else None
     fields: dict[str, Any] = {
-        "error": problem.format_message(),
+        "error": redact(problem.format_message()),
         "reason": cause.reason.name if cause else None,
         "outcome": _OUTCOMES.get(problem.exit_code),
         "exit_code": problem.exit_code,

@@ -40,6 +40,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any
 
+from holdfast._redaction import redact
 from holdfast.types import Outcome
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class HoldfastError(Exception):
         reason: why the operation failed; compare it with the members of `Reason`.
         outcome: REFUSED: it had no effect. UNKNOWN: it may have taken effect. None: it took effect, but its
             previous value is lost (PREVIOUS_NOT_KEPT).
-        message: explanation for people; the wording may change between releases.
+        message: explanation for people; the wording may change between releases. Secrets in it are ***.
         field: the invalid argument or request field, for INVALID.
         retry_after_ms: how long to wait before the next attempt, for BUSY; 0 if the node gave no time.
         leader: gRPC address of the shard's leader, for NOT_LEADER; empty if unknown.
@@ -108,6 +109,7 @@ class HoldfastError(Exception):
         oldest_revision: int = 0,
         revision: int = 0,
     ) -> None:
+        message = redact(message)
         super().__init__(message)
         self.reason = reason
         self.outcome = outcome

@@ -92,7 +92,6 @@ def test_a_node_that_lost_its_disk_is_a_new_node(cluster: ProcessCluster) -> Non
 @pytest.mark.parametrize(
     ("flags", "says"),
     [
-        (("--address", "127.0.0.1:1"), "http_address"),
         (("--http-address", "127.0.0.1:1"), "address: is required"),
         (("--address", "10.0.0.1:7400", "--http-address", "127.0.0.1:1"), "TLS is off"),
     ],

@@ -31,10 +31,12 @@ tests:
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.4x120"}
-      # 15 days are left; a key came a minute after its certificate; a move to TLS began ten minutes ago.
+      # 15 days are left; a key came a minute after its certificate; a node has been open for half a minute.
       - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "1296000x120"}
       - {series: 'holdfast_tls_reload_failed{cluster="blue", instance="n1"}', values: "0x116 1x3"}
-      - {series: 'holdfast_insecure{cluster="blue", instance="n1"}', values: "0x80 1x39"}
+      - {series: 'holdfast_insecure{cluster="blue", instance="n1"}', values: "0x117 1x2"}
+      - {series: 'holdfast_auth_enabled{cluster="blue", instance="n1"}', values: "0x20 1x99"}
+      - {series: 'holdfast_auth_enabled{cluster="never", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_auth_stale{cluster="blue", instance="n1"}', values: "0x118 1x1"}
       - {series: 'holdfast_audit_failing{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_memory_used_bytes{cluster="blue", instance="n1"}', values: "84x120"}
@@ -230,6 +232,8 @@ tests:
       - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n3"}', values: "300x20 stale"}
       - {series: 'holdfast_tls_reload_failed{cluster="blue", instance="n1"}', values: "1x80"}
       - {series: 'holdfast_insecure{cluster="blue", instance="n4"}', values: "1x80"}
+      - {series: 'holdfast_auth_enabled{cluster="blue", instance="n1"}', values: "1x20 stale"}
+      - {series: 'holdfast_auth_enabled{cluster="blue", instance="n4"}', values: "_x40 0x40"}
       - {series: 'holdfast_auth_stale{cluster="blue", instance="n2"}', values: "1x80"}
       - {series: 'holdfast_audit_failing{cluster="blue", instance="n2"}', values: "1x80"}
     promql_expr_test:
@@ -242,4 +246,5 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastCertificateReloadFailed", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastRightsStale", alertstate="firing", severity="warning", cluster="blue", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastAuditFailing", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastRightsTurnedOff", alertstate="firing", severity="critical", cluster="blue"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastInsecure", alertstate="firing", severity="warning", cluster="blue", instance="n4"}', value: 1}

@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from holdfast._redaction import redact
 from holdfast.errors import Reason, error
 
 from holdfast_node.config import AuditConfig
@@ -147,14 +148,26 @@ class AuditLog:
     def _line(self, record: Record) -> str:
         at, event, fields = record
         when = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")
+        if event != "write":  # in which the caller has chosen only the keys
+            # The names in an act that has succeeded are real ones, however random they look.
+            fields = _shown(fields, guess=fields.get("result") != "OK")
         return json.dumps({"time": when, "node": self._node, "event": event, **fields}, default=_text) + "\n"
 
 
+def _shown(value: Any, *, guess: bool) -> Any:
+    """The value without secrets in its texts."""
+    if isinstance(value, dict):
+        return {_shown(name, guess=guess): _shown(each, guess=guess) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_shown(each, guess=guess) for each in value]
+    return redact(value, guess=guess) if isinstance(value, str) else value
+
+
 def _text(data: bytes) -> str:
-    """A key as the command line takes it."""
+    """A key as the command line takes it, unless it is a secret."""
     with contextlib.suppress(UnicodeDecodeError):
         if not data.startswith(b"base64:"):
-            return data.decode()
+            return redact(data.decode(), guess=False)
     return f"base64:{base64.b64encode(data).decode()}"
 
 

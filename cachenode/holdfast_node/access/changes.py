@@ -14,6 +14,7 @@ import secrets
 from collections.abc import Collection
 from typing import Any, Final
 
+from holdfast._redaction import redact
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import access_pb2 as pb
@@ -210,7 +211,7 @@ class Change:
         token = pb.ApiToken(
             id=secrets.token_hex(8),
             user=request.user,
-            description=request.description,
+            description=redact(request.description, guess=False),
             created_ms=self._now_ms,
             expires_ms=request.ttl_ms and self._now_ms + request.ttl_ms,
         )
@@ -252,8 +253,7 @@ def existing(table: AccessTable, kind: str, name: str) -> Any:
     """The message of a row. Raises INVALID."""
     found, noun = table.get(kind, name), kind[:-1]
     if found is None:
-        shown = name[: 24 if kind == TOKEN else 80]  # it may be a whole token
-        raise error(Reason.INVALID, f"there is no {noun} {shown!r}; `holdfast {noun} list` shows all")
+        raise error(Reason.INVALID, f"there is no {noun} {name[:80]!r}; `holdfast {noun} list` shows all")
     return found
 
 

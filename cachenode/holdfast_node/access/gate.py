@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import hmac
 import math
+import re
 import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
@@ -25,6 +26,7 @@ from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
 NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
 STALE_S: Final = 2.0
 REMEMBERED_MAX: Final = 50_000
+_TOKEN_ID: Final = re.compile(r"holdfast_([0-9a-f]{16})_")
 _USUAL: Final = pb.NamespaceAccess()
 
 
@@ -42,8 +44,10 @@ class Claim(NamedTuple):
     def of_authorization(cls, value: str) -> Claim:
         """From the header `authorization`."""
         secret = value.strip().rpartition(" ")[2]
-        token_id = secret.removeprefix("holdfast_")[:16] if secret.startswith("holdfast_") else ""
-        return cls(ANONYMOUS, token_id or "?", hashlib.sha256(secret.encode(errors="replace")).digest())
+        found = _TOKEN_ID.match(secret)  # of any other text, no part may reach the audit log
+        return cls(
+            ANONYMOUS, found[1] if found else "?", hashlib.sha256(secret.encode(errors="replace")).digest()
+        )
 
 
 class Identity(NamedTuple):
@@ -78,8 +82,8 @@ class Gate:
 
     def use(self, table: AccessTable) -> None:
         """Applies another version."""
-        self._use(table)
         self.is_known.set()
+        self._use(table)
 
     def _use(self, table: AccessTable) -> None:
         self.table = table
@@ -184,6 +188,11 @@ class Gate:
     @property
     def hears_leader(self) -> bool:
         return time.monotonic() - self.heard_at <= STALE_S
+
+    @property
+    def is_off(self) -> bool:
+        """Whether every caller may do everything. Without a copy of the table, nobody may do anything."""
+        return self.is_known.is_set() and not self.enabled
 
     @property
     def is_stale(self) -> bool:

@@ -8,11 +8,14 @@ import re
 from holdfast_node.config.problems import ConfigError
 from holdfast_node.limits import GRPC_PORT_MAX, PEER_PORT_ABOVE
 
+HTTP_PORT_ABOVE = 100
 _NAME = re.compile(r"(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
 
 
 def split_address(key: str, address: str) -> tuple[str, int]:
     """Host and port of "HOST:PORT" or "[V6]:PORT". Raises ConfigError naming `key`."""
+    if "@" in address:
+        raise ConfigError(key, "contains a user or a password: write only HOST:PORT")
     if "://" in address:
         raise ConfigError(key, f"write HOST:PORT: {address.partition('://')[2].rstrip('/')}, not {address!r}")
     host, colon, port = address.rpartition(":")
@@ -70,6 +73,12 @@ def peer_address(address: str, peer_port: int = 0) -> str:
     """The address for other nodes that belongs to a validated gRPC address. peer_port 0: the default."""
     host, _, port = address.rpartition(":")
     return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
+
+
+def default_http_address(address: str) -> str:
+    """The HTTP address that belongs to a gRPC address. Raises ConfigError."""
+    _, port = split_address("address", address)
+    return f"{address.rpartition(':')[0]}:{port + HTTP_PORT_ABOVE}"
 
 
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

@@ -20,6 +20,7 @@ from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, NAMESPACE
 from holdfast_node.config.addresses import (
     check_grpc_address,
     check_reachable,
+    default_http_address,
     is_loopback,
     is_wildcard,
     peer_address,
@@ -146,6 +147,15 @@ class Config:
             key: found for key, found in addresses.items() if is_plain and found and not is_loopback(found)
         }
 
+    @property
+    def admits_strangers(self) -> bool:
+        """Whether other machines can connect without a certificate. Then only rights keep them out."""
+        if self.tls is None or self.tls.mode != "require":
+            return bool(self.exposed())
+        return not (
+            self.tls.require_client_cert or (is_loopback(self.address) and is_loopback(self.advertise))
+        )
+
     def namespace(self, name: str) -> NamespaceConfig | None:
         """The namespace of that name."""
         return next((entry for entry in self.namespaces if entry.name == name), None)
@@ -172,12 +182,13 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         own = _check_listed(top, nodes, problems) or own
     problems.raise_all()
 
+    address = top["address"] or own.address
     config = Config(
         cluster_id=top["cluster_id"],
         node=top["node"],
         join=top["join"],
         weight=top["weight"],
-        address=top["address"] or own.address,
+        address=address,
         advertise=top["advertise"] or own.address or top["address"],
         peer_port=top["peer_port"] or own.peer_port,
         advertised_peer_port=own.peer_port or top["peer_port"],
@@ -185,7 +196,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         direct_port=top["direct_port"],
         device_port=top["device_port"],
         processes=top["processes"],
-        http_address=top["http_address"] or own.http,
+        http_address=top["http_address"] or own.http or default_http_address(address),
         zone=top["zone"] or own.zone,
         data_dir=Path(top["data_dir"]).expanduser(),
         init=top["init"] or top["restore"],
@@ -404,8 +415,6 @@ def _check_encrypted(config: Config) -> None:
 
 def _check_http_address(config: Config) -> None:
     address = config.http_address
-    if not address:
-        raise ConfigError("http_address", "is required, here or as nodes[].http of this node")
     split_address("http_address", address)
     if address == config.address:
         raise ConfigError("http_address", f"{address} is also the gRPC address")

@@ -62,8 +62,8 @@ SETTINGS: tuple[Setting, ...] = (
         "address",
         str,
         "",
-        "Listen address for gRPC, HOST:PORT; 0.0.0.0:PORT or [::]:PORT for all interfaces. Default:"
-        " nodes[].address of this node.",
+        "Listen address for gRPC, HOST:PORT; [::]:PORT for all interfaces. 0.0.0.0:PORT is all those of"
+        " IPv4, and of IPv6 only the loopback address. Default: nodes[].address of this node.",
     ),
     Setting(
         "peer_port",
@@ -112,7 +112,11 @@ SETTINGS: tuple[Setting, ...] = (
         " for example behind a port forwarder. Listed nodes use nodes[].address. Default: address.",
     ),
     Setting(
-        "http_address", str, "", "Listen address for HTTP, HOST:PORT. Default: nodes[].http of this node."
+        "http_address",
+        str,
+        "",
+        "Listen address for HTTP, HOST:PORT. Default: nodes[].http of this node, or `address` with its"
+        " port + 100.",
     ),
     Setting("zone", str, "", "Failure domain of this node. Default: nodes[].zone of this node."),
     Setting("init", bool, False, "Whether to initialise an empty data directory as a new node."),
@@ -185,7 +189,11 @@ SETTINGS: tuple[Setting, ...] = (
         choices=("allow", "prefer", "require"),
     ),
     Setting(
-        "tls.require_client_cert", bool, True, "Whether gRPC clients need a certificate of these authorities."
+        "tls.require_client_cert",
+        bool,
+        True,
+        "Whether gRPC clients need a certificate of these authorities. Turn rights on before you turn it off:"
+        " otherwise anyone can read and change everything.",
     ),
     Setting(
         "tls.node_names",

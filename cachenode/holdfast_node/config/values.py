@@ -9,6 +9,8 @@ import re
 from fractions import Fraction
 from typing import Any
 
+from holdfast._redaction import has_secret, redact
+
 from holdfast_node.config.problems import ConfigError
 from holdfast_node.config.settings import Setting
 
@@ -91,7 +93,12 @@ def _number(text: str, unit: str) -> int | None:
 
 
 def _check_text(key: str, text: str) -> None:
-    """Refuses control characters: where a Windows path is in double quotes, TOML reads a tab in it."""
+    """Refuses secrets, which would be shown as names of files, hosts or zones, and control characters.
+
+    Where a Windows path is in double quotes, TOML reads a tab in it.
+    """
+    if key != "join_token" and has_secret(text):
+        raise ConfigError(key, f"{_shown(text)} contains a secret: give only a name, an address or a file")
     for character in text:
         if character < " ":
             raise ConfigError(
@@ -105,5 +112,5 @@ def _shown(value: Any) -> str:
     """The value as it is written in TOML, shortened."""
     if isinstance(value, bool):
         return str(value).lower()
-    text = repr(value) if isinstance(value, str | list | dict | float | int) else str(value)
+    text = redact(repr(value) if isinstance(value, str | list | dict | float | int) else str(value))
     return text if len(text) <= 80 else f"{text[:77]}..."

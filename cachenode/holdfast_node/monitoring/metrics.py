@@ -159,7 +159,12 @@ METRICS: tuple[Described, ...] = (
         "Memory that counts towards this limit, without cached files.",
     ),
     Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
-    Described("holdfast_insecure", "gauge", (), "1 if this node accepts plaintext from other machines."),
+    Described(
+        "holdfast_insecure",
+        "gauge",
+        (),
+        "1 if other machines can use this node in plaintext, or without a certificate while rights are off.",
+    ),
     Described(
         "holdfast_tls_expiry_timestamp_seconds",
         "gauge",

@@ -41,12 +41,14 @@ def _look_up(host: str | None) -> Sequence[Any]:
 def bind(host: str, port: int, purpose: str, *, adds_ipv6: bool = False) -> list[socket.socket]:
     """Listening sockets for all addresses of the host; '::' includes IPv4. Raises PortInUseError.
 
-    adds_ipv6: '0.0.0.0' includes IPv6 too.
+    adds_ipv6: '0.0.0.0' includes ::1, which is localhost for many clients. No other machine gets in by IPv6:
+    a firewall may have rules only for IPv4.
     """
     sockets: list[socket.socket] = []
-    is_all = host == "::" or (adds_ipv6 and host == "0.0.0.0")  # noqa: S104 - only if it is configured
     try:
-        found = _look_up(None if is_all else host)
+        found = [*_look_up(None if host == "::" else host)]
+        if adds_ipv6 and host == "0.0.0.0":  # noqa: S104 - only if it is configured
+            found += _look_up("::1")
         left = dict.fromkeys((family, (address[0], port, *address[2:])) for family, *_, address in found)
         while left:
             (family, address), _ = left.popitem()

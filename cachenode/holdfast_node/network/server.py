@@ -55,7 +55,7 @@ UNANSWERED_MS: Final = 10_000
 """The kernel ends a connection whose client takes no bytes for this long."""
 _SLOTS: Final = 14  # the connections are checked in this many groups
 _POLL_S: Final = 0.005
-_bind: Final = partial(bind, adds_ipv6=True)  # as the server of grpcio does
+_bind: Final = partial(bind, adds_ipv6=True)
 
 
 def check_free(address: str) -> None:

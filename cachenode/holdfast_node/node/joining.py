@@ -4,6 +4,9 @@ Later starts read the id and the addresses of the other nodes from the data dire
 missing (the first start was interrupted, or they were lost in a power failure), the node asks again with its
 present id. A node whose data directory has been emptied is a new node and gets a new id, so it can never act
 for replicas that it has lost (docs/design/replication.md#replicas-and-connections).
+
+A node that fails after it has got an id stays in the cluster as a dead member. So a new node first checks all
+that it can, and tells the cluster which ids its certificate permits.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -27,8 +30,8 @@ from holdfast_node.config import Config
 from holdfast_node.data_directory import (
     DataDirectory,
     DirectoryRefusedError,
+    check_new,
     new_incarnation,
-    refuse_strangers,
 )
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.forwarder import Forwarder
@@ -53,20 +56,25 @@ class Joined(NamedTuple):
     news: ClusterMetadata
 
 
-async def settle(config: Config, connect: Callable[[], Forwarder]) -> tuple[Config, Joined | None]:
+async def settle(
+    config: Config, connect: Callable[[], Forwarder], check: Callable[[Config], Iterable[int]]
+) -> tuple[Config, Joined | None]:
     """Returns the configuration with cluster and node id, and the cluster's answer if it had to be asked.
 
-    connect: makes the channels, if they are needed. Raises JoinRefusedError, DirectoryRefusedError.
+    connect: makes the channels, if they are needed. check: raises if a new node could not start, and returns
+    the ids that its certificate permits; none: any. Raises JoinRefusedError, DirectoryRefusedError.
     """
     if not config.join:
         return config, None
     known = DataDirectory.peek(config.data_dir)
     if known is not None and _has_news(config.data_dir):
         return dataclasses.replace(config, cluster_id=known.cluster_id, node=known.node), None
-    if known is None:
-        refuse_strangers(config.data_dir)
     incarnation = known.incarnation if known is not None else new_incarnation()
-    answer = await _ask(config, connect(), incarnation, is_known=known is not None)
+    if known is None:
+        check_new(config.data_dir)
+    answer = await _ask(
+        config, connect(), incarnation, () if known else check(config), is_known=known is not None
+    )
     if known is not None and (known.cluster_id, known.node) != (answer.cluster_id, answer.node):
         raise DirectoryRefusedError(
             f"data directory {config.data_dir} belongs to node {known.node} of cluster {known.cluster_id!r};"
@@ -103,7 +111,7 @@ def _has_news(path: Path) -> bool:
 
 
 async def _ask(
-    config: Config, channels: Forwarder, incarnation: int, *, is_known: bool
+    config: Config, channels: Forwarder, incarnation: int, ids: Iterable[int], *, is_known: bool
 ) -> pb.JoinClusterResponse:
     """Sends JoinCluster until it is answered. is_known: the node has an id and only needs the others'
     addresses.
@@ -120,6 +128,7 @@ async def _ask(
         incarnation=incarnation,
         program_level=LEVEL_MAX,
         peer_port=config.advertised_peer_port,
+        ids=ids,
     )
     sends_token = config.join_token and config.tls_mode == "require"
     headers = (("authorization", f"Bearer {config.join_token}"),) if sends_token else ()

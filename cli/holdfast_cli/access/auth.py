@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import click
 
 from holdfast_cli.access.calls import ask, change, note_behind, print_rows, right_cells
-from holdfast_cli.commands import Options, cluster_options, note, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
 from holdfast_cli.parameters import MILLISECONDS
+from holdfast_cli.placement.calls import ask_placement
 
 _ENABLE = """
 # Turn rights on, and keep the administrator's token in a private file
@@ -44,8 +47,18 @@ def enable(options: Options) -> None:
 
 @cluster_options
 def disable(options: Options) -> None:
-    """Turns rights off. Users, roles and tokens are kept."""
+    """Turns rights off. Users, roles and tokens are kept.
+
+    A node with `tls.require_client_cert = false` is then open to anyone: change that setting first.
+    """
     change(options, "DisableAccess", "rights are off: every client may do everything")
+    _warn_of_open_nodes(options)
+
+
+def _warn_of_open_nodes(options: Options) -> None:
+    if not options.is_json:
+        with contextlib.suppress(CommandError):  # the command itself has succeeded
+            ask_placement(options, lambda placement: placement.nodes())
 
 
 @cluster_options
@@ -55,6 +68,8 @@ def status(options: Options) -> None:
     if not options.is_json:
         note(f"rights are {'on' if found['enabled'] else 'off'}, version {found['version']}")
         note_behind(found)
+    if not found["enabled"]:
+        _warn_of_open_nodes(options)
     if options.is_json or found["namespaces"]:
         columns = ("NAMESPACE", "AUDIT WRITES", "AUTHORS", "REFUSE AFTER MS")
         print_rows(options, found, columns, lambda _: [tuple(each.values()) for each in found["namespaces"]])

@@ -36,7 +36,7 @@ def _print(options: Options, found: Fields | list[Fields]) -> None:
 
 
 def _id(text: str) -> str:
-    """The id, also of a whole token, whose secret must not reach the audit log."""
+    """The id, also of a whole token. Older nodes would record its secret in their audit log."""
     return text.strip().removeprefix("holdfast_").partition("_")[0] or " "
 
 

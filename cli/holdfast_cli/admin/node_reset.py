@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -14,6 +16,8 @@ from holdfast_cli.output import print_json
 # Defined in holdfast_node.data_directory, which is not installed without the server.
 LOCK_FILE = "LOCK"
 IDENTITY_FILE = "node.json"
+MEMBERS_FILE = "members.json"
+ACCESS_FILE = "access.table"
 
 EXAMPLES = """
 # The WAL of a stopped node is damaged and there is no backup: set its data aside
@@ -42,17 +46,41 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
     Use it only for a damaged WAL that you cannot restore. Nothing is deleted, but data that only this node
     had is lost to the cluster, which continues with its other replicas.
 
-    Without its data the node cannot return under its old id: the other nodes refuse it. Start it with
-    `holdfast serve --join`, and it becomes a new node with a new id. The planner replaces the old replicas;
-    then `holdfast node remove` removes the old id. The folders of the host's other `processes` stay.
+    Without its data the node cannot return under its old id: the other nodes refuse it. Start it with `join`
+    in its configuration, and it becomes a new node with a new id. The planner replaces the old replicas; then
+    `holdfast node remove` removes the old id. The folders of the host's other `processes` stay. If the
+    directory is a mount point or a link, its files move into a folder in it.
     """
-    if not (folder / IDENTITY_FILE).is_file():
+    folder = folder.absolute()
+    if not any((folder / name).exists() for name in (IDENTITY_FILE, MEMBERS_FILE, ACCESS_FILE)):
         raise CommandError(f"{folder} is not a node's data directory: it has no {IDENTITY_FILE}")
     if not yes and not dry_run:
         click.confirm(
             f"Rename {folder}? The node cannot return to the cluster under its id", abort=True, err=True
         )
-    aside = folder.with_name(f"{folder.name}.reset-{time.strftime('%Y%m%dT%H%M%S')}")
+    name = f"reset-{time.strftime('%Y%m%dT%H%M%S')}"
+    stays = folder.is_symlink() or os.path.ismount(folder)
+    aside = folder / name if stays else folder.with_name(f"{folder.name}.{name}")
+    with _locked(folder):
+        try:
+            if not dry_run:
+                (_move_files if stays else _rename)(folder, aside)
+        except OSError as problem:
+            raise CommandError(f"cannot rename {folder} to {aside}: {problem.strerror}") from None
+    if options.is_json:
+        print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run})
+    elif dry_run:
+        note(f"would rename {folder} to {aside}; nothing was changed")
+    else:
+        note(f"renamed {folder} to {aside}")
+        note(
+            "Next: start it as a new node, with `join` in its configuration and a certificate that is not"
+            " tied to its old id. Then `holdfast node remove` the old id"
+        )
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
     import fcntl  # exists on Unix only, and other commands load this module everywhere
 
     with (folder / LOCK_FILE).open("a+") as lock:
@@ -63,20 +91,20 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
             raise CommandError(
                 f"{folder} is in use by pid {lock.read().strip()}: stop the node first"
             ) from None
-        if not dry_run:
-            try:
-                os.rename(folder, aside)  # noqa: PTH104 the lock is held on the folder's own file
-                for other in list(aside.glob("process-*")):
-                    folder.mkdir(mode=0o700, exist_ok=True)
-                    os.chown(folder, aside.stat().st_uid, aside.stat().st_gid)
-                    other.rename(folder / other.name)
-            except OSError as problem:
-                raise CommandError(f"cannot rename {folder} to {aside}: {problem.strerror}") from None
-    if options.is_json:
-        print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run})
-    else:
-        note(
-            f"would rename {folder} to {aside}; nothing was changed"
-            if dry_run
-            else f"renamed {folder} to {aside}"
-        )
+        yield
+
+
+def _rename(folder: Path, aside: Path) -> None:
+    folder.rename(aside)
+    for other in list(aside.glob("process-*")):
+        folder.mkdir(mode=0o700, exist_ok=True)
+        os.chown(folder, aside.stat().st_uid, aside.stat().st_gid)
+        other.rename(folder / other.name)
+
+
+def _move_files(folder: Path, aside: Path) -> None:
+    """The lock goes last, so that no node starts in between."""
+    files = [file for file in folder.iterdir() if not file.name.startswith(("process-", "reset-", "lost+"))]
+    aside.mkdir(mode=0o700)
+    for file in sorted(files, key=lambda file: (file.name == LOCK_FILE, file.name == IDENTITY_FILE)):
+        file.rename(aside / file.name)

@@ -52,9 +52,6 @@ def ask_placement(
             options.endpoints, options.timeout_s, **options.credentials
         ) as placement:
             answer = await ask(placement)
-            if placement.insecure_nodes and not options.is_json:
-                nodes = ", ".join(map(str, placement.insecure_nodes))
-                note(f"warning: INSECURE. These nodes accept plaintext from other machines: {nodes}")
             for warning in () if options.is_json else placement.warnings:
                 note(f"warning: {warning}")
             return answer

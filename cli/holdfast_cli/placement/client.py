@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -44,9 +44,8 @@ class NodeReplica(NamedTuple):
 class PlacementClient(PlacementConnection):
     """Use as an async context manager."""
 
-    insecure_nodes: tuple[int, ...] = ()
     warnings: tuple[str, ...] = ()
-    """Both by the latest answer of `nodes`."""
+    """By the latest answer of `nodes`."""
     problems: tuple[str, ...] = ()
     """What the nodes have reported in their latest answers to `replicas`."""
 
@@ -67,8 +66,7 @@ class PlacementClient(PlacementConnection):
     async def nodes(self) -> list[placement_pb2.Node]:
         """All nodes, ordered by id."""
         answer = await self.ask("ListNodes")
-        self.insecure_nodes = tuple(node.id for node in answer.nodes if node.insecure)
-        self.warnings = tuple(answer.warnings)
+        self.warnings = (*_open_nodes(answer.nodes), *answer.warnings)
         return sorted(answer.nodes, key=lambda node: node.id)
 
     async def replicas(
@@ -157,3 +155,14 @@ class PlacementClient(PlacementConnection):
 
 def _replicas_in(answer: placement_pb2.ListReplicasResponse, node: int) -> list[NodeReplica]:
     return [NodeReplica(answer.node or node, status) for status in (*answer.replicas, *answer.placement)]
+
+
+def _open_nodes(nodes: Sequence[placement_pb2.Node]) -> Iterable[str]:
+    """Warnings about nodes at which strangers can do everything."""
+    if plain := ", ".join(str(node.id) for node in nodes if node.insecure and node.tls != "require"):
+        yield f"INSECURE. These nodes accept plaintext from other machines: {plain}"
+    if others := ", ".join(str(node.id) for node in nodes if node.insecure and node.tls == "require"):
+        yield (
+            f"INSECURE. Rights are off, and these nodes ask for no client certificate: {others}. Anyone who"
+            " reaches them can read and change everything: run `holdfast auth enable`"
+        )

@@ -18,7 +18,7 @@ $ holdfast serve --config node-1.toml --init
 $ holdfast serve --config node-1.toml
 
 # Add a node to a running cluster; the same command restarts it
-$ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --http 127.0.0.1:7510 --data ./node-4
+$ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --data ./node-4
 """
 
 
@@ -41,7 +41,9 @@ def register(root: click.Group) -> None:
     metavar="ADDRESS",
     help="Address at which others reach the node, if it differs. With --join.",
 )
-@click.option("--http", metavar="ADDRESS", help="HTTP address for /metrics, /healthz and /readyz, HOST:PORT.")
+@click.option(
+    "--http", metavar="ADDRESS", help="Address of /metrics, /healthz and /readyz. Default: gRPC + 100."
+)
 @click.option("--data", type=click.Path(path_type=Path, file_okay=False), help="Data directory.")
 @click.option("--zone", help="Failure domain.")
 @click.option("--weight", type=click.IntRange(0, 10_000), help="Share of data and leaders. Default: 100.")
@@ -78,7 +80,7 @@ def serve(
     an id, which is stored in the data directory; an empty directory joins as a new node.
     """
     if file is None and join is None:
-        raise click.UsageError("give --config FILE, or --join ADDRESS with --address, --http and --data")
+        raise click.UsageError("give --config FILE, or --join ADDRESS with --address and --data")
     requirements.check()
     from holdfast_node.__main__ import main
 

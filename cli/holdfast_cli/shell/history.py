@@ -1,7 +1,7 @@
 """The history of the prompt, in a file that only its user can read.
 
-Lines contain values, and some of them are secrets: a line that starts with a space is not kept, as in bash
-with HISTCONTROL=ignorespace.
+Lines contain values, and some of them are secrets. A line with a secret that `redact` recognises stays out
+of the file. A line that starts with a space is not kept at all, as in bash with HISTCONTROL=ignorespace.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from holdfast._redaction import redact
 from prompt_toolkit.history import History
 
 from holdfast_cli.commands import note
@@ -56,7 +57,7 @@ class FileHistory(History):
 
     def store_string(self, string: str) -> None:
         """Adds a line to the file."""
-        if self._file is not None:
+        if self._file is not None and redact(string) == string:
             try:
                 self._append(self._file, string.replace("\n", " ") + "\n")
             except OSError as problem:

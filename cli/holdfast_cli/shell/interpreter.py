@@ -17,6 +17,7 @@ import click
 from holdfast._shared.text_files import TextFileError, TextLines
 from holdfast.types import Level
 
+from holdfast_cli import failures
 from holdfast_cli.commands import EXIT_USAGE, CommandError, Options, note, run
 from holdfast_cli.output import count_text
 from holdfast_cli.shell.connection import SharedConnection
@@ -137,7 +138,7 @@ class Interpreter:
         except SystemExit as end:
             return end.code if isinstance(end.code, int) else int(end.code is not None)
         except click.ClickException as problem:
-            problem.show()
+            failures.report(problem, as_json=False)
             return problem.exit_code
         except KeyboardInterrupt:
             note("interrupted")

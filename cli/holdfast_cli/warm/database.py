@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -22,6 +23,8 @@ def _engine(url: str) -> Any:
     file = url.removeprefix("sqlite:///")
     if file != url and "?" not in file and not Path(file).exists():  # SQLite would create it
         raise CommandError(f"there is no database at {file}")
+    if re.match(r"[^/]*//[^/:]*:[^@]*@[^/?]*@", url):  # the driver would name the rest as an unknown host
+        raise CommandError("--database has an @ in its password: write it as %40")
     try:
         import sqlalchemy as sql  # an extra
 

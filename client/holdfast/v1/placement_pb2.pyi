@@ -220,7 +220,9 @@ class Node(_message.Message):
     tls: _builtins.str
     """Its TLS mode: off, allow, prefer or require. Empty: not known."""
     insecure: _builtins.bool
-    """It accepts plaintext from other machines."""
+    """Anyone who reaches it from another machine can read and change everything: it accepts plaintext, or it asks
+    for no client certificate while rights are off.
+    """
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -1081,7 +1083,9 @@ class JoinClusterRequest(_message.Message):
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
     def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Refused unless the node gets one of these ids. Empty: any. Nodes fill it in from the caller's certificate."""
+        """Refused unless the node gets one of these ids. Empty: any. A node that sees the caller's certificate
+        replaces them by those of the certificate.
+        """
 
     def __init__(
         self,

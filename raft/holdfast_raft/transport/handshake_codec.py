@@ -35,6 +35,7 @@ class Hello(NamedTuple):
         cluster_incarnation: 0: not known.
         program_level: the highest feature level that the sender's program knows.
         tls, insecure: the sender's TLS mode, and whether it takes plaintext from other machines; for people.
+        admits_strangers: whether other machines can connect to it without a certificate; for people.
     """
 
     cluster_id: str
@@ -52,6 +53,7 @@ class Hello(NamedTuple):
     program_level: int = 0
     tls: str = ""
     insecure: bool = False
+    admits_strangers: bool = False
     call_proof: bytes = b""
     met_node: int = 0
     cluster_incarnation: int = 0

@@ -86,6 +86,7 @@ class Hello(_message.Message):
     TLS_FIELD_NUMBER: _builtins.int
     INSECURE_FIELD_NUMBER: _builtins.int
     CALL_PROOF_FIELD_NUMBER: _builtins.int
+    ADMITS_STRANGERS_FIELD_NUMBER: _builtins.int
     MET_NODE_FIELD_NUMBER: _builtins.int
     CLUSTER_INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
@@ -117,6 +118,8 @@ class Hello(_message.Message):
     insecure: _builtins.bool
     call_proof: _builtins.bytes
     """SHA-256 of the secret that the sender's process adds to its gRPC calls, which proves that they are a node's."""
+    admits_strangers: _builtins.bool
+    """Other machines can connect to it without a certificate, so it is open to them while rights are off."""
     met_node: _builtins.int
     """The node that `met` is about: another one may answer at its address. 0: none, or an older version."""
     cluster_incarnation: _builtins.int
@@ -140,12 +143,13 @@ class Hello(_message.Message):
         tls: _builtins.str = ...,
         insecure: _builtins.bool = ...,
         call_proof: _builtins.bytes = ...,
+        admits_strangers: _builtins.bool = ...,
         met_node: _builtins.int = ...,
         cluster_incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "boot", b"boot", "call_proof", b"call_proof", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "met_node", b"met_node", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "admits_strangers", b"admits_strangers", "boot", b"boot", "call_proof", b"call_proof", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "epoch", b"epoch", "http", b"http", "incarnation", b"incarnation", "insecure", b"insecure", "met", b"met", "met_node", b"met_node", "node", b"node", "peer_address", b"peer_address", "pid", b"pid", "program_level", b"program_level", "tls", b"tls", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

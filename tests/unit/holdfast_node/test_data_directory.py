@@ -16,7 +16,7 @@ from holdfast_node.data_directory import (
     NODE,
     DataDirectory,
     DirectoryRefusedError,
-    refuse_strangers,
+    check_new,
     shape_of,
 )
 
@@ -193,8 +193,8 @@ def test_the_directory_stores_the_id_of_its_wal(tmp_path: Path) -> None:
 def test_a_new_directory_may_contain_leftovers_of_a_first_start(tmp_path: Path) -> None:
     """The lock and an unfinished file, and nothing else."""
     (tmp_path / (NODE + ".new")).write_text("half a")
-    refuse_strangers(tmp_path)
-    refuse_strangers(tmp_path / "none")
+    check_new(tmp_path)
+    check_new(tmp_path / "none")
     with opened(tmp_path, init=True) as directory:
         assert directory.identity.node == 1
 

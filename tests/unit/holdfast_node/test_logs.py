@@ -37,3 +37,11 @@ def test_a_json_line_is_one_object() -> None:
     assert "\n" not in line
     assert (found["level"], found["message"]) == ("info", 'quote " and\nbreak a b')
     assert "on purpose" in found["exception"]
+
+
+def test_neither_form_shows_a_secret() -> None:
+    """Not in a stack either."""
+    made = record("rpc.failed %s https://me:hunter2@host")
+    made.exc_info = (ValueError, ValueError("password=hunter2"), None)
+
+    assert "hunter2" not in TextFormatter().format(made) + JsonFormatter().format(made)

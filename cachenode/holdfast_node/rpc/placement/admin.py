@@ -13,6 +13,7 @@ from holdfast.errors import NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
+from holdfast_node.config.addresses import is_loopback
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
@@ -197,6 +198,7 @@ class PlacementAdmin:
                 "peer_port",
                 "needs feature level 1: leave it out, or run `holdfast cluster upgrade --finalize`",
             )
+        _check_reachable(state, request)
         there, context = state.at_address(request.address), self._context
         if there is None or there.incarnation == request.incarnation:
             return
@@ -206,6 +208,12 @@ class PlacementAdmin:
         # a new node at that address would otherwise replace it.
         if returns and not (is_up and context.address_of(there.id) != request.address):
             raise placement_convert.refusal(address_taken(request.address, there.id))
+        if is_up and not returns and context.address_of(there.id) == request.address:
+            message = (
+                f"node {there.id} is running at {request.address}, and a new node there would replace it:"
+                " correct `advertise`, or stop that node first"
+            )
+            raise error(Reason.CONDITION_FAILED, message, field="address")
 
     async def _add_node(self, leading: Leading, request: Any) -> Any:
         address = placement_convert.address_of(request)
@@ -364,3 +372,16 @@ def _check_not_restoring(leading: Leading, name: str) -> None:
     if restore is not None and name in restore.namespaces:
         message = f"namespace {name} is being restored: wait, or run `holdfast backup restore --abort`"
         raise error(Reason.CONDITION_FAILED, message)
+
+
+def _check_reachable(state: PlacementState, request: pb.JoinClusterRequest) -> None:
+    """Raises HoldfastError for a new node at a loopback address in a cluster of several hosts."""
+    members = state.members().values()
+    hosts = sorted({node.address.rpartition(":")[0] for node in members if not is_loopback(node.address)})
+    is_new = all(node.incarnation != request.incarnation for node in members)
+    if is_new and len(hosts) > 1 and is_loopback(placement_convert.address_of(request)):
+        raise messages.invalid(
+            "address",
+            f"the nodes on {', '.join(hosts)} cannot all reach {request.address}: give `address` and"
+            " `advertise` an address of that machine's network",
+        )

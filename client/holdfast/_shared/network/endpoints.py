@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from holdfast._redaction import has_secret
 from holdfast._shared.network.api_token import ApiToken
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
 from holdfast._shared.network.settings import Tls, from_environment, token_from_environment
@@ -66,6 +67,8 @@ def parse_endpoints(endpoints: str | Iterable[str], source: str = "endpoints") -
         raise wrong_type(source, "HOST:PORT as str, or a list of them", endpoints)
     given = [endpoints] if isinstance(endpoints, str) else [text(part, source) for part in endpoints]
     parts = [part.strip() for several in given for part in several.split(",")]
+    if any(("@" in part or has_secret(part)) and not part.startswith("unix:") for part in parts):
+        raise invalid(source, "contains a user, a password or a token: write only HOST:PORT")
     addresses = tuple(_address(part, source) for part in parts if part)
     if not addresses:
         raise invalid(source, "give at least one HOST:PORT")

@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from holdfast._redaction import redact
+
 VARIABLES: Final = {
     "ca": "HOLDFAST_TLS_CA",
     "cert": "HOLDFAST_TLS_CERT",
@@ -28,6 +30,10 @@ class Tls(NamedTuple):
     cert: str | os.PathLike[str] | None = None
     key: str | os.PathLike[str] | None = None
     server_name: str | None = None
+
+    def __repr__(self) -> str:
+        fields = (f"{name}={redact(repr(value))}" for name, value in self._asdict().items())
+        return f"Tls({', '.join(fields)})"  # a key may have been given in place of its file
 
 
 def from_environment() -> Tls | None:

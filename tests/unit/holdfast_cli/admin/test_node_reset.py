@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import fcntl
 
+from holdfast_node.data_directory import check_new
+
 from tests.unit.holdfast_cli.console import Console
 
 
@@ -57,3 +59,16 @@ def test_a_dry_run_of_a_reset_renames_nothing(tmp_path):
     result = Console().run("node", "reset", "--data", str(data), "--dry-run")
 
     assert (result.exit_code, data.exists(), "nothing was changed" in result.stderr) == (0, True, True)
+
+
+def test_a_linked_directory_stays_on_its_disk_and_can_become_a_new_node(tmp_path):
+    """As a mount point does. It is reset even if it has lost its node.json."""
+    data = make_data(tmp_path)
+    (data / "node.json").rename(data / "members.json")
+    (tmp_path / "link").symlink_to(data)
+
+    result = Console().run("node", "reset", "--data", str(tmp_path / "link"), "--yes")
+
+    assert result.exit_code == 0
+    assert len(list(tmp_path.glob("link/reset-*/members.json"))) == 1
+    check_new(tmp_path / "link")

@@ -231,7 +231,6 @@ def test_a_joining_node_needs_only_addresses() -> None:
         ({"nodes": [{"id": 1, "address": "127.0.0.1:1"}]}, "nodes"),
         ({"namespaces": [{"name": "default"}]}, "namespaces"),
         ({"address": ""}, "address"),
-        ({"http_address": ""}, "http_address"),
         ({"join": "prod.example.com:7400"}, "join"),
         ({"join": "nowhere"}, "join"),
         ({"advertise": "10.0.0.1:7400"}, "advertise"),
@@ -281,3 +280,18 @@ def test_any_document_is_accepted_or_refused_with_a_typed_error(key: str, value:
         raw[name] = value
     with suppress(ConfigError):
         from_mapping(raw)
+
+
+def test_the_http_port_is_100_above_the_grpc_port_by_default() -> None:
+    """On the same host."""
+    raw = {"join": "[::1]:7400", "address": "[::1]:7404", "data_dir": "d"}
+
+    assert from_mapping(raw).http_address == "[::1]:7504"
+
+
+@pytest.mark.parametrize("key", ["zone", "data_dir", "address", "weight"])
+def test_a_secret_in_another_setting_is_refused_and_not_shown(key: str) -> None:
+    """It would appear in the names of files and in `node list`."""
+    problem = refusal({**BASE, key: "https://me:hunter2@host:1"})
+
+    assert (problem.key, "hunter2" in str(problem)) == (key, False)

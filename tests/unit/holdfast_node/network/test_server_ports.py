@@ -13,7 +13,7 @@ import pytest
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node import limits
 from holdfast_node.network import listener, server
-from holdfast_node.network.listener import PortInUseError
+from holdfast_node.network.listener import PortInUseError, bind
 
 from tests.one_node import config_of, led, one_node
 from tests.sockets import PREFACE
@@ -88,10 +88,13 @@ def has_ipv6() -> bool:
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
-def test_all_interfaces_include_those_of_ipv6(tmp_path) -> None:
-    """As with the servers of gRPC. For many clients, localhost is ::1."""
+def test_all_interfaces_of_ipv4_include_only_the_loopback_of_ipv6(tmp_path) -> None:
+    """For many clients, localhost is ::1. A firewall may have no rules for the other addresses."""
     (port,) = free_ports(1)
     config = config_of(tmp_path, address=f"0.0.0.0:{port}", insecure=True)
+    with contextlib.ExitStack() as stack:
+        bound = map(stack.enter_context, bind("0.0.0.0", port, "gRPC", adds_ipv6=True))
+        assert {each.getsockname()[0] for each in bound} == {"0.0.0.0", "::1"}
 
     async def main() -> None:
         async with one_node(config):

@@ -37,7 +37,7 @@ def with_cluster(cluster: Cluster, scenario: Callable[[], Awaitable[Any]]) -> An
 
 
 async def settle(config: Config) -> tuple[Config, joining.Joined | None]:
-    return await joining.settle(config, Forwarder)
+    return await joining.settle(config, Forwarder, lambda _: ())
 
 
 @pytest.fixture
@@ -189,3 +189,11 @@ def test_an_address_without_a_node_is_reported(tmp_path: Path) -> None:
     config = config_of(Cluster(), tmp_path)
     with pytest.raises(JoinRefusedError, match=r"did not answer.*correct --join, or start that node first"):
         asyncio.run(settle(config))
+
+
+def test_a_directory_that_cannot_be_created_is_refused_before_an_id_is_assigned(tmp_path: Path) -> None:
+    """The cluster is not asked."""
+    (tmp_path / "d").symlink_to("a disk that is not mounted")
+
+    with pytest.raises(DirectoryRefusedError, match="cannot create files in"):
+        asyncio.run(settle(config_of(Cluster(), tmp_path / "d")))

@@ -172,6 +172,22 @@ def test_nodes_can_be_added_changed_and_removed(tmp_path: Path) -> None:
     on_node(tmp_path, scenario)
 
 
+def test_a_loopback_address_does_not_join_a_cluster_of_several_hosts(tmp_path: Path) -> None:
+    """At most one of them could reach it. To a node, 127.1 is the name of another machine."""
+
+    async def scenario(stub: Any) -> None:
+        def join(address: str, incarnation: int) -> Any:
+            return stub.JoinCluster(
+                pb.JoinClusterRequest(address=address, incarnation=incarnation, program_level=LEVEL_MAX)
+            )
+
+        await join("127.1:7999", 5)
+        await join("127.2:7999", 6)
+        assert "127.1, 127.2 cannot all reach" in (await refused(join("localhost:7998", 7))).message
+
+    on_node(tmp_path, scenario)
+
+
 def test_namespaces_can_be_created_changed_and_deleted(tmp_path: Path) -> None:
     """A namespace is listed with its shards and the size of its data."""
 

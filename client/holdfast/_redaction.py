@@ -35,8 +35,8 @@ _FORMS: Final = (
     rf"(?i)((?:{_NAME}|\bpwd|[?&]sig|[?&]key)(?: ?= ?|[\"']: ?)){_VALUE}",
     rf"(--(?:[a-z]{{1,20}}-){{0,3}}{_NAME} (?!-)){_VALUE}",
 )
-# Every form has one of these. Most errors have none, and a node makes them by the thousand.
-_SIGN: Final = re.compile(r"""[=@]|:/|--|["']:|\S{12}""")
+# Every form has one of these. Most texts have none, and a node makes errors by the thousand.
+_SIGN: Final = re.compile(r"""(?i)[=@]|:/|--|["']:|_[0-9a-f]{16}|[0-9a-f]{16}_|-KEY-|eyJ|Bearer|Basic""")
 # What is random like a cloud key, a line of a private key or the second half of an API token.
 _RANDOM_CHARS: Final = 40
 _RANDOM: Final = re.compile(r"(?<![A-Za-z0-9+/])(?<!base64:)(?<!sha256:)[A-Za-z0-9+/]{40,}={0,2}")
@@ -48,9 +48,7 @@ def redact(text: str, *, guess: bool = True) -> str:
 
     guess: also hide long random words. Turn it off where such a word is more likely a key or a name.
     """
-    if not _SIGN.search(text):
-        return text
-    for form in _FORMS:  # compiled at their first use: most commands need none
+    for form in _FORMS if _SIGN.search(text) else ():  # compiled at their first use: most commands need none
         text = re.sub(form, rf"\1{HIDDEN}", text)
     if guess:
         text = _HALF_A_TOKEN.sub(HIDDEN, _RANDOM.sub(_unless_a_path, text))

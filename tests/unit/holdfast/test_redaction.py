@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast._shared.redaction import has_secret, redact
+from holdfast._redaction import has_secret, redact
 
 HALF = "5e" * 24
 TOKEN = f"holdfast_3f9c2a7b10d4e865_{HALF}"
@@ -40,12 +40,14 @@ CLOUD_KEY = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
     ],
 )
 def test_a_secret_is_hidden_and_its_surroundings_stay(text: str, shown: str) -> None:
+    """Hiding it a second time changes nothing."""
     assert redact(text) == redact(shown) == shown
     assert has_secret(text)
 
 
-@pytest.mark.parametrize("word", [LINE, CLOUD_KEY, f"/home/me/project/{CLOUD_KEY}", HALF])
+@pytest.mark.parametrize("word", [LINE, CLOUD_KEY, f"/srv/project/{CLOUD_KEY}", HALF])
 def test_a_random_word_is_hidden_only_by_guessing(word: str) -> None:
+    """It may also be a key or a name, so it is never refused."""
     assert redact(f"cannot read {word}: no such file") == "cannot read ***: no such file"
     assert not has_secret(word)
 
@@ -66,4 +68,5 @@ def test_a_random_word_is_hidden_only_by_guessing(word: str) -> None:
     ],
 )
 def test_other_text_stays(text: str) -> None:
+    """Advice, addresses, paths and ids resemble secrets."""
     assert redact(text) == text
