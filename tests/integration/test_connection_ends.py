@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 from holdfast_node import limits
 from holdfast_node.network import connection
+from holdfast_node.requests.caller import proof_of
 
 from bench import raw_http2 as h2
 from tests.certificates import Certificates
@@ -103,6 +104,55 @@ def test_a_resumed_session_does_not_outlive_its_certificate(secured, monkeypatch
         async with observed_node(config) as node:
             await asyncio.to_thread(resume)
             await node.serve_another()
+
+    asyncio.run(main())
+
+
+def test_a_resumed_session_has_the_certificate_of_the_first(secured):
+    """TLS 1.2 can resume, and then shows no CAs. They must count all the same, as for a revocation."""
+    config, context = secured()
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    host, port = config.address.split(":")
+
+    def dial(session=None):
+        found = context.wrap_socket(
+            socket.create_connection((host, int(port)), 30), server_hostname=host, session=session
+        )
+        found.sendall(h2.preface())
+        assert found.recv(100)
+        return found
+
+    async def main():
+        async with observed_node(config) as node:
+            with (
+                await asyncio.to_thread(dial) as first,
+                await asyncio.to_thread(dial, first.session) as second,
+            ):
+                shown = [
+                    each.credentials for each in node.server._connections() if each.credentials.certificate
+                ]
+                assert second.session_reused
+                assert [(each.holder.name, len(each.certificate.keys)) for each in shown] == [
+                    ("tester", 2)
+                ] * 2
+
+    asyncio.run(main())
+
+
+def test_a_connection_ends_with_the_secret_of_a_node(tmp_path):
+    """Without client certificates, nothing else shows that it was that of a removed member."""
+
+    async def main():
+        async with observed_node(config_of(tmp_path)) as node:
+            removed, other = await node.connect(), await node.connect()
+            removed.start(
+                h2.call_block("/grpc.health.v1.Health/Watch", {"holdfast-node": "secret"}), h2.message(b"")
+            )
+            await removed.settle()
+            node.server.review({proof_of("secret")})
+            await asyncio.wait_for(removed.until(), 5)
+            await node.check(other)
+            assert not other.is_closed
 
     asyncio.run(main())
 

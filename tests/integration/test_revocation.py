@@ -10,6 +10,8 @@ import holdfast
 import pytest
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2, devices_pb2_grpc, placement_pb2
+from holdfast.v1.backup_pb2 import GetCatalogRequest
+from holdfast.v1.backup_pb2_grpc import BackupStub
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
@@ -83,6 +85,9 @@ def test_a_revoked_key_is_shut_out_everywhere_while_rights_are_off(cluster):
             )
         assert [(row["key"], row["name"]) for row in cluster.run("certs revoked")] == [(key, "thief")]
         eventually(lambda: key in (line.get("certificate") for line in cluster.audit()), "it is recorded")
+
+        with node.channel() as channel:
+            assert f"revoked/{key}" in BackupStub(channel).GetCatalog(GetCatalogRequest()).catalog.access
 
         cluster.run(f"certs unrevoke {key}")
         cluster.settle()

@@ -139,6 +139,13 @@ class CredentialFiles:
 
     def _load(self, pem: Pem) -> Credentials:
         ca, load_again_at = _valid_now(pem.ca)
+        if ca is not None and _CERTIFICATE not in ca:
+            clock = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
+            raise CredentialsError(
+                "ca",
+                f"every CA in {self.paths['ca']} has expired or is not valid yet: get the present one, or"
+                f" correct this machine's clock, which shows {clock}",
+            )
         found = Credentials(pem._replace(ca=ca), self.context(server=False), self._server_name)
         found.client_context.set_alpn_protocols(["h2"])
         if pem.cert is not None:
@@ -167,7 +174,7 @@ def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:
         changes += [moment for moment in (fields.valid_from, fields.valid_until) if moment >= now]
         if not fields.valid_from <= now <= fields.valid_until:
             valid = valid.replace(text, b"")
-    return valid if _CERTIFICATE in valid else bundle, min(changes)
+    return bundle and valid, min(changes)
 
 
 def _path(field: str, name: str | os.PathLike[str]) -> Path:

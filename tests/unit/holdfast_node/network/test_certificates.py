@@ -218,6 +218,9 @@ def test_an_old_copy_of_the_root_locks_nobody_out(tmp_path, monkeypatch):
     files = CredentialFiles(holdfast.Tls(root.file))
     monkeypatch.setattr(credentials, "time", SimpleNamespace(time=lambda: time.time() + 2000))
     assert files.reload().pem.ca.strip() == b"".join(texts[2:]).strip()
+    monkeypatch.undo()
+    with pytest.raises(credentials.CredentialsError, match=r"every CA in .* has expired"):
+        CredentialFiles(holdfast.Tls(copies[0].file))
 
 
 def test_an_open_link_ends_with_its_certificate(ca):
