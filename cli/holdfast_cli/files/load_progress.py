@@ -8,6 +8,7 @@ import time
 from types import TracebackType
 from typing import TYPE_CHECKING, BinaryIO, Self
 
+from holdfast._redaction import redact
 from holdfast._shared.text_files import TextLines
 
 from holdfast_cli.commands import note
@@ -66,7 +67,7 @@ class LoadProgress:
         if self._bar is None:
             note(text)
         else:
-            self._bar.console.print(text, markup=False, highlight=False, soft_wrap=True)
+            self._bar.console.print(redact(text, guess=False), markup=False, highlight=False, soft_wrap=True)
 
 
 def _size(source: BinaryIO) -> int | None:

@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any, Final, Self, TextIO
 
 import click
+from holdfast._redaction import redact
 from holdfast._shared.text_files import TextFileError, TextLines
 from holdfast.types import Level
 
@@ -61,8 +62,8 @@ class Interpreter:
 
     @property
     def cluster(self) -> str:
-        """The cluster's name in the prompt: its first endpoint."""
-        return self._options.endpoints.split(",")[0].strip()
+        """The cluster's name in the prompt: its first endpoint, which has not been checked yet."""
+        return redact(self._options.endpoints.split(",")[0].rpartition("@")[2].strip())
 
     # ---- lines ----
 
