@@ -67,6 +67,8 @@ chaos-fleet: setup ## device documents under the same faults and moves, on four 
 	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
 chaos-unary: setup ## unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --hands 8 $(SERVICE_CHAOS)
+chaos-recover: setup ## destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
+	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
 conformance: setup ## six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
@@ -84,4 +86,4 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 	@touch .venv/.server $@
 
 .PHONY: help setup run test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
-  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary example conformance
+  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example conformance

@@ -35,6 +35,8 @@ from holdfast_chaos.nemesis.registry import (
 from holdfast_chaos.plan.schedule import KINDS
 from holdfast_chaos.plan.workload_generators import GENERATORS
 from holdfast_chaos.record_check import WORKLOADS, Budget, check_record
+from holdfast_chaos.recovery import judge
+from holdfast_chaos.recovery.run import run_seed
 from holdfast_chaos.reporting.report import page
 from holdfast_chaos.runner import Outcome, RunOptions, check_run, plan_of, run
 from holdfast_chaos.scenarios import DAMAGE, SCENARIOS, scenario_runs
@@ -258,7 +260,52 @@ def campaign_command(
         shutil.rmtree(folder.parent, ignore_errors=True)
     known = lines(results)
     click.echo(f"{summary(known)}\n\n{table(known)}")
-    raise SystemExit(max((EXIT[Verdict(line["verdict"])] for line in known), key=_SEVERITY.index, default=0))
+    raise SystemExit(_worst_status(known))
+
+
+@root.command("recover")
+@click.option("--seeds", type=click.IntRange(0), default=50, show_default=True, help="How many.")
+@click.option("--first-seed", type=int, default=1, show_default=True)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="chaos-runs/recover",
+    show_default=True,
+    help="Gets results.jsonl, and the files of runs that are not valid. Seeds with a result are skipped.",
+)
+@click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
+def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> None:
+    """Destroys a majority under load, recovers the cluster, and checks what its clients observed.
+
+    \b
+    Examples:
+      # Fifty seeds; repeat the command to continue
+      python -m holdfast_chaos recover --seeds 50
+      # One seed again
+      python -m holdfast_chaos recover --first-seed 7 --seeds 1 --out chaos-runs/again
+    """  # noqa: D301 - \b is click's, not Python's
+    results, commit = out / "results.jsonl", _commit()
+    for seed in sorted(
+        set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
+    ):
+        folder = out.resolve() / f"seed-{seed}"
+        shutil.rmtree(folder, ignore_errors=True)  # of a run that was interrupted
+        try:
+            line = uvloop.run(run_seed(seed, folder, ("-m", *program.split()))) | {"commit": commit}
+        except NodeEndedError as problem:
+            raise NoRunError(str(problem)) from problem
+        with results.open("a", encoding="utf-8") as file:
+            file.write(json.dumps(line) + "\n")
+        click.echo(json.dumps(line), err=True)
+        if Verdict(line["verdict"]) is Verdict.VALID:
+            shutil.rmtree(folder)
+    known = lines(results)
+    click.echo(judge.summary(known))
+    raise SystemExit(_worst_status(known))
+
+
+def _worst_status(known: Iterable[dict[str, Any]]) -> int:
+    return max((EXIT[Verdict(line["verdict"])] for line in known), key=_SEVERITY.index, default=0)
 
 
 def _commit() -> str:

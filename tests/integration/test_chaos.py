@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from holdfast_chaos.history.record_file import load
+from holdfast_chaos.recovery.run import run_seed
 from holdfast_chaos.reporting.report import page
 from holdfast_chaos.runner import RunOptions, check_run, run
 from holdfast_chaos.verdict import Verdict
@@ -48,3 +49,11 @@ def test_a_short_run_with_a_kill_splits_and_a_partition_is_valid(tmp_path: Path)
     assert json.loads((folder / "verdict.json").read_text())["verdict"] == "valid"
     assert "node.ready" in (folder / "node-1.log").read_text()
     assert "What each fault cost" in page(outcome.record, outcome.results)
+
+
+def test_no_client_is_silently_wrong_after_a_recovery_under_load(tmp_path: Path) -> None:
+    """Three nodes lose two, and the survivor lags. The rules about times would measure this machine."""
+    line = asyncio.run(run_seed(3, tmp_path))
+
+    assert line["broken"].keys() <= {"slow", "gap"}, line
+    assert line["rebuilt"] >= 4, line

@@ -65,6 +65,7 @@ PURE = (
     "holdfast_chaos.plan.workload_generators",
     "holdfast_chaos.checkers.guarantees",
     "holdfast_chaos.record_check",
+    "holdfast_chaos.recovery.judge",
     "holdfast_chaos.linearizability.checker",
     "holdfast_chaos.linearizability.model",
     "holdfast_chaos.history.operation",
@@ -137,6 +138,7 @@ STOPS_AT = {
         "holdfast_node.node.moved_nodes",
         "holdfast_node.node_messages",
         "holdfast_chaos.cluster.admin",
+        "holdfast_chaos.recovery.users",
         "holdfast_chaos.workloads.unary_calls",
     ),
     "holdfast_node.v1": (

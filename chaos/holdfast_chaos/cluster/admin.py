@@ -28,7 +28,7 @@ ENDED: Final = (pb.Plan.PHASE_DONE, CANCELLED)
 TIMEOUT_S: Final = 2.0
 CALL_ERRORS = (grpc.aio.AioRpcError, TimeoutError)
 """What a failed call raises. The request may have taken effect all the same."""
-_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 200))
+CHANNEL_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 200))
 
 
 class LostPlanError(Exception):
@@ -84,12 +84,12 @@ class Admin:
         """Calls an address with these credentials from now on. Calls under way continue."""
         if address in self._channels:
             self._replaced.append(self._channels[address])
-        self._channels[address] = grpc.aio.secure_channel(address, credentials, options=_OPTIONS)
+        self._channels[address] = grpc.aio.secure_channel(address, credentials, options=CHANNEL_OPTIONS)
 
     def _stub(self, address: str) -> Any:
         channel = self._channels.get(address)
         if channel is None:
-            channel = self._channels[address] = grpc.aio.insecure_channel(address, options=_OPTIONS)
+            channel = self._channels[address] = grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)
         return placement_pb2_grpc.PlacementStub(channel)
 
     async def call(self, verb: str, request: Any, timeout_s: float = TIMEOUT_S) -> Any:
