@@ -47,6 +47,9 @@ class DeviceReads(PlainGets):
         except HoldfastError as refusal:
             _end(reading, refusal.with_traceback(None))
 
+    def _fail(self, problem: HoldfastError, request: Any, _: Call, /) -> None:
+        _end(request[2], problem)
+
     def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
         values: list[bytes] = []
         if isinstance(found, Answered):

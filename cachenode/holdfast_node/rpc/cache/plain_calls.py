@@ -184,11 +184,15 @@ class _PlainCalls(ABC):
 
     def _go_on_unless_late(self, problem: HoldfastError, general: General, data: bytes, call: Call) -> None:
         """An attempt that gets no answer would hide the cause, and leave a refused put in doubt."""
-        now, traffic = self._context.now(), self._context.traffic
+        now = self._context.now()
         if call.deadline - now >= min(LATE_S, LATE_SHARE * (now - call.began)):
             general(data, call)
-            return
-        traffic.called(self._METHOD, now - call.began)
+        else:
+            self._fail(problem, data, call)
+
+    def _fail(self, problem: HoldfastError, _: Any, call: Call, /) -> None:
+        traffic = self._context.traffic
+        traffic.called(self._METHOD, self._context.now() - call.began)
         traffic.failed(problem.reason)
         call.finish(errors.status_of(problem))
 

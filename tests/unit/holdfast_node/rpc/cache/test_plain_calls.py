@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from holdfast.errors import Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
@@ -19,6 +19,7 @@ from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.executor import Executor
 from holdfast_node.rpc.cache import plain_calls
 from holdfast_node.rpc.cache.service import CacheService
+from holdfast_node.rpc.device_reads import DeviceReads
 from holdfast_node.rpc.handlers import Handlers
 
 from tests import counted_time
@@ -251,3 +252,21 @@ def test_a_row_outlasts_the_deadline_of_its_neighbour(tmp_path: Path, method: st
 
     assert failures(peers, tmp_path, method, [0.7, 1.0, 1.0]) == [(Reason.DEADLINE, outcome), None, None]
     assert [operations for _, operations in peers.frames] == [1, 2]
+
+
+def test_reads_of_documents_without_time_fail_with_the_answer_of_their_shard() -> None:
+    """Their calls may be of a port without a gRPC status."""
+    peers = Peers({2: [error(Reason.NO_QUORUM, "m")]}, after_s=0.949)
+
+    async def main() -> list[Any]:
+        node = peers.serve(shard(9, 2))
+        context, reads = node.context, DeviceReads(node.context, node.gateway)
+        context.feature_level = 3
+        calls = [Call(context.caller(Credentials()), context.now(), 1.0) for _ in range(3)]
+        async with asyncio.timeout(5):
+            return await asyncio.gather(
+                *(reads.read("default", b"k", c) for c in calls), return_exceptions=True
+            )
+
+    found = counted_time.run(main())
+    assert [isinstance(each, HoldfastError) and each.reason for each in found] == [Reason.NO_QUORUM] * 3
