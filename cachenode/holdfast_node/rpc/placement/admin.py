@@ -382,6 +382,6 @@ def _check_reachable(state: PlacementState, request: pb.JoinClusterRequest) -> N
     if is_new and len(hosts) > 1 and is_loopback(placement_convert.address_of(request)):
         raise messages.invalid(
             "address",
-            f"the nodes on {', '.join(hosts)} cannot all reach {request.address}: give `address` and"
-            " `advertise` an address of that machine's network",
+            f"{request.address} is loopback, and the nodes on {', '.join(hosts)} cannot all reach it: give"
+            " `address` and `advertise` an address of that machine's network",
         )
