@@ -142,25 +142,28 @@ class NodeParts:
             config, installed_version(), self._driver, self._transport, self._core, tls, self._gate, directory
         )
         self._metrics = Metrics(self._traffic, self._node)
-        self._context = NodeContext(
-            cluster_id=config.cluster_id,
-            node=config.node,
+        self._context = self._make_context()
+        self._gateway = Gateway(self._context, self._forwarder)
+        stack.push_async_callback(self._gateway.close)
+        self._server = Server(config, self._context, tls)
+        self._cache = CacheService(self._context, self._gateway, self._forwarder)
+        self._follow_callers()
+
+    def _make_context(self) -> NodeContext:
+        return NodeContext(
+            cluster_id=self.config.cluster_id,
+            node=self.config.node,
             routing=self._core.routing,
             traffic=self._traffic,
             now=self._clock.monotonic,
             wall_ms=self._clock.wall_ms,
             address_of=self._core.addresses.address,
             is_connected=self._driver.is_connected,
-            feature_level=directory.active_level,
-            incarnation=directory.cluster_incarnation,
+            feature_level=self._directory.active_level,
+            incarnation=self._directory.cluster_incarnation,
             gate=self._gate,
             is_node_proof=lambda proof: proof in self._proofs,
         )
-        self._gateway = Gateway(self._context, self._forwarder)
-        stack.push_async_callback(self._gateway.close)
-        self._server = Server(config, self._context, tls)
-        self._cache = CacheService(self._context, self._gateway, self._forwarder)
-        self._follow_callers()
 
     def _open_gate(self) -> None:
         """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""

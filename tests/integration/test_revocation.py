@@ -139,3 +139,8 @@ def test_a_certificate_for_another_host_can_only_join_there(cluster):
 
         assert "UNAUTHENTICATED: the certificate is not valid for" in refusal(CacheStub(channel).Put, PUT)
         assert "not valid for '127.0.0.1:1'" in refusal(PlacementStub(channel).JoinCluster, join)
+        assert "is not valid for" in refusal(
+            PlacementStub(channel).ListNamespaces, placement_pb2.ListNamespacesRequest()
+        )
+        found = PlacementStub(channel).GetMap(placement_pb2.GetMapRequest())
+        assert (found.cluster_id, len(found.map.shards)) == ("test", 0)

@@ -31,6 +31,7 @@ from holdfast_node.shard.writes import Outcomes, WriteDone
 
 _CLEARED: Final = ":cleared"
 _NOBODY: Final = Claim()
+_BEFORE_JOINING: Final = ("Placement/GetMap", "read the map")  # for the id of the cluster; it sees no shard
 
 
 class Credentials(NamedTuple):
@@ -165,12 +166,12 @@ class Caller:
             if self.claim is _NOBODY and self._credentials.holder.problem:
                 raise self.refused_certificate({"act": act})
             raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
+        if found.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
+            raise self.refused_certificate({"act": act})
         return found.grants
 
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
         """The recorded refusal of a known caller."""
-        if self.claim.name == JOINING and not self.has_node_secret:
-            return self.refused_certificate(fields)
         message = (
             f"user {self.name} may not {what}: ask an administrator; `holdfast auth whoami` shows its rights"
         )
