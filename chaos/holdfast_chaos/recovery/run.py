@@ -166,7 +166,7 @@ class _Run:
         return False
 
     async def _reshape(self, rng: random.Random) -> None:
-        """Starts plan after plan. No move takes a replica from a node that will be lost to a survivor."""
+        """Starts plan after plan. No move changes whether some shard will lose its majority."""
         admin, lost = self._cluster.admin.for_node(self._lost[0]), set(self._lost)
         while is_wanted():
             await asyncio.sleep(rng.uniform(0, 0.2))
@@ -177,7 +177,8 @@ class _Run:
                 cuts = [slot for slot in SLOTS[1:] if start < slot and (not end or slot < end)]
                 twins = [s for s in shards if end and s.start == shard.end and _nodes(s) == _nodes(shard)]
                 moves = itertools.product(_nodes(shard), set(self._cluster.numbers) - _nodes(shard))
-                allowed = sorted((old, new) for old, new in moves if old not in lost or new in lost)
+                changes = (0, 1) if _hits(self._lost, shards) else (0, -1)  # in the replicas to be lost
+                allowed = sorted((old, new) for old, new in moves if (new in lost) - (old in lost) in changes)
                 if kind == "merge" and twins:
                     plan = await admin.merge(shard.group, twins[0].group)
                 elif kind == "move" and allowed:

@@ -70,16 +70,19 @@ def fenced(lock, at_ms, *later):
     ],
 )
 def test_an_observation_breaks_exactly_its_rule(rule, changes):
+    """None: the plan or the client's warning permits it."""
     line = result(replace(GOOD, **changes))
     assert (line["verdict"], list(line["broken"])) == (("invalid", [rule]) if rule else ("valid", []))
 
 
 @pytest.mark.parametrize("changes", [{"serves_s": None}, {"writes": {}, "stored": {}}])
 def test_a_run_without_a_recovery_or_without_load_is_void(changes):
+    """Too little is not a pass."""
     assert result(replace(GOOD, **changes))["verdict"] == "void"
 
 
 def test_the_summary_adds_up_the_seeds_and_names_those_that_are_not_valid():
+    """It also works before the first result."""
     runs = (GOOD, replace(GOOD, **gone("b", 0, 1)), replace(GOOD, serves_s=70))
     text = summary([{"seed": seed, "commit": "abc", **result(seen)} for seed, seen in enumerate(runs)])
     for part in (
