@@ -238,6 +238,10 @@ class Admin:
         )
         return answer.plan
 
+    async def move_to(self, group: int, nodes: Sequence[int]) -> Any:
+        """Moves a group to exactly these nodes; returns the plan."""
+        return (await self.call("MoveShard", pb.MoveShardRequest(group=group, nodes=nodes))).plan
+
     async def cancel(self, plan: int) -> None:
         """Cancels a plan, if that is still possible."""
         await self.call("CancelPlan", pb.CancelPlanRequest(id=plan))

@@ -11,8 +11,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from holdfast.v1.placement_pb2 import MoveShardRequest
-
 from holdfast_chaos.cluster.admin import CALL_ERRORS
 from holdfast_chaos.nemesis.fault_context import FaultContext
 
@@ -130,8 +128,7 @@ async def move(fault: FaultContext, moved: Any) -> Move:
     free = sorted({node.id for node in fault.cluster.nodes.values()} - set(held))
     if not free:
         three = tuple(fault.rng.sample(held, 3))
-        request = MoveShardRequest(group=moved.group, nodes=three)
-        plan = (await fault.cluster.admin.call("MoveShard", request)).plan
+        plan = await fault.cluster.admin.move_to(moved.group, three)
         return Move(plan.id, moved.group, plan.targets[0].group, three)
     source, target = fault.rng.choice(held), fault.rng.choice(free)
     plan = await fault.cluster.admin.move(moved.group, source, target)
