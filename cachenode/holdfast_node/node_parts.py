@@ -65,8 +65,8 @@ from holdfast_node.rpc.handlers import Handlers
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
 from holdfast_node.rpc.placement.comparison import Comparison
 from holdfast_node.rpc.placement.leader import LeaderCalls
+from holdfast_node.rpc.placement.recovery import RecoveryService
 from holdfast_node.rpc.placement.service import PlacementService
-from holdfast_node.rpc.recovery_service import RecoveryService
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
@@ -135,7 +135,13 @@ class NodeParts:
         )
         self._open_gate()
         self._survivor = Survivor(
-            self._core, self._gate, directory, config, lost_changed=self.peers_changed, switch=self._switch
+            self._core,
+            self._gate,
+            directory,
+            config,
+            lost_changed=self.peers_changed,
+            switch=self._switch,
+            strangers=self._transport.strangers,
         )
         self._follow_moves(moves)
         self._node = NodeStats(

@@ -21,7 +21,7 @@ from holdfast._shared.distribution import conflict
 
 from holdfast_cli import completion, context, failures
 from holdfast_cli.access import auth, history, role, token, user
-from holdfast_cli.admin import cluster, namespace, node, op, plan, recover, shard
+from holdfast_cli.admin import cluster, namespace, node, op, plan, shard
 from holdfast_cli.backup import command as backup
 from holdfast_cli.bench import command as bench
 from holdfast_cli.certs import command as certs
@@ -37,6 +37,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
 from holdfast_cli.devices import simulate
+from holdfast_cli.recovery import command as recover
 from holdfast_cli.server import dev, serve, wal
 from holdfast_cli.shell import command as shell
 from holdfast_cli.warm import command as warm

@@ -97,7 +97,9 @@ class ShardMap:
         found = self._by_namespace.get(namespace)
         if found is None:
             return ()
-        return tuple(s for s in found[1] if not s.range.intersect(places).is_empty())
+        low = max(0, bisect_right(found[0], places.start) - 1)
+        high = bisect_right(found[0], places.end) if places.end else None
+        return tuple(s for s in found[1][low:high] if not s.range.intersect(places).is_empty())
 
     def group(self, group: int) -> Shard | None:
         """The shard served by `group`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 import threading
 import time
@@ -14,12 +15,15 @@ import pytest
 from holdfast import HoldfastError, Level, Mark, MarkKind, Reason
 from holdfast.patterns import BlockingLock, LeaseLostError
 from holdfast.v1 import cache_pb2, cache_pb2_grpc
+from holdfast.v1.recovery_pb2 import ApplyRecoveryRequest
+from holdfast.v1.recovery_pb2_grpc import RecoveryStub
 
 from tests.integration.command_line import Holdfast
-from tests.integration.process_cluster import eventually, running, verified
+from tests.integration.process_cluster import ProcessCluster, eventually, running, verified
 from tests.integration.secured_cluster import command, secured
 
 REFUSED, UNKNOWN = 3, 4
+INTERRUPTED = "tests.integration.interrupted_node"
 
 
 def plan_at(cluster, node):
@@ -37,6 +41,16 @@ def plan_at(cluster, node):
 
 def apply(cluster, node, plan, off, status=0):
     return command(cluster, f"recover apply {plan} --confirm-off {off} --endpoints {node.address}", status)
+
+
+def applied_by_stub(node, plan, off):
+    """The other attempt may take over."""
+    with node.channel() as channel:
+        try:
+            RecoveryStub(channel).ApplyRecovery(ApplyRecoveryRequest(id=plan, off=off), timeout=60)
+        except grpc.RpcError as failure:
+            if "has taken over" not in failure.details():
+                raise
 
 
 def both_answer(cluster, node):
@@ -61,6 +75,7 @@ async def watch_until(endpoints, value, is_watching):
 
 
 def test_one_survivor_serves_again_and_every_client_learns_of_it(tmp_path):
+    """By a token, a watch, a fence or a revision."""
     with running(tmp_path, splits=("m",)) as cluster:
         survivor, two, three = cluster.nodes.values()
         command(cluster, "namespace create locks --noevict")
@@ -112,34 +127,36 @@ def test_one_survivor_serves_again_and_every_client_learns_of_it(tmp_path):
                 stub.Get(cache_pb2.GetRequest(key=key, get={"level": "LEVEL_SESSION"}, token=token))
             client.put("a", "second")
             assert watched.result(30).count(MarkKind.SNAPSHOT_BEGINS) == 2
+        lost_nodes_end_and_new_ones_get_replicas(cluster)
 
-        two.start()
-        assert two.reap() == 1
-        assert "was recovered without node 2" in two.log()
-        survivor.kill()
-        two.start()  # it has stored that, or it would form a majority with node 3
-        assert two.reap() == 1
 
-        del cluster.nodes[2], cluster.nodes[3]
-        cluster.start()
-        cluster.nodes[3] = three  # keeps the numbers of new nodes apart from the old ones
-        cluster.join()
-        cluster.join()
-        del cluster.nodes[3]
-        assert [node["id"] for node in command(cluster, "node list")] == [1, 104, 105]
-        eventually(
-            lambda: {len(shard["replicas"]) for shard in command(cluster, "shard list")} == {3},
-            "three replicas",
-        )
-        with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
-            assert [(item.key, item.value) for item in client.scan()] == [(b"a", b"second"), (b"z", b"last")]
+def lost_nodes_end_and_new_ones_get_replicas(cluster):
+    survivor, two, three = cluster.nodes.values()
+    two.start()
+    assert two.reap() == 1
+    assert "was recovered without node 2" in two.log()
+    survivor.kill()
+    two.start()  # it has stored that, or it would form a majority with node 3
+    assert two.reap() == 1
+
+    del cluster.nodes[2], cluster.nodes[3]
+    cluster.start()
+    cluster.nodes[3] = three  # keeps the numbers of new nodes apart from the old ones
+    cluster.join()
+    cluster.join()
+    del cluster.nodes[3]
+    assert [node["id"] for node in command(cluster, "node list")] == [1, 104, 105]
+    eventually(
+        lambda: {len(shard["replicas"]) for shard in command(cluster, "shard list")} == {3},
+        "three replicas",
+    )
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
+        assert [(item.key, item.value) for item in client.scan()] == [(b"a", b"second"), (b"z", b"last")]
 
 
 def test_a_recovery_that_is_interrupted_after_each_step_continues(tmp_path):
     """Of five nodes two survive. One shard keeps its majority, one loses it, and one loses all replicas."""
-    with running(
-        tmp_path, nodes=5, splits=("h", "p"), module="tests.integration.interrupted_node"
-    ) as cluster:
+    with running(tmp_path, nodes=5, splits=("h", "p"), module=INTERRUPTED) as cluster:
         command(cluster, "plan pause --all")
         one, two = cluster.nodes[1], cluster.nodes[2]
         shards = command(cluster, "shard list")
@@ -160,6 +177,8 @@ def test_a_recovery_that_is_interrupted_after_each_step_continues(tmp_path):
             assert node.reap() == 9, step
             node.start()
             eventually(lambda: both_answer(cluster, one) and both_answer(cluster, two), "a restart")
+        with ThreadPoolExecutor() as pool:  # on both survivors at the same time
+            list(pool.map(lambda node: applied_by_stub(node, plan["plan"], (3, 4, 5)), (one, two)))
         apply(cluster, two, plan["plan"], "3,4,5")
 
         with holdfast.connect_blocking(f"{one.address},{two.address}", timeout_s=30) as client:
@@ -177,14 +196,15 @@ def test_a_recovery_that_is_interrupted_after_each_step_continues(tmp_path):
                 for folder in two.config.parent.glob("data/snapshots/*")
                 if any(folder.iterdir())
             }
-            return held == {groups[1]} and {replica.shard.group for replica in two.replicas()} == set(
-                groups[:2]
-            )
+            shards = {replica.shard.group for replica in two.replicas()}
+            placement = {replica.shard.group for replica in two.placement()}
+            return held - placement == {groups[1]} and shards == set(groups[:2])
 
         eventually(holds_only_the_map, "what the attempts left is removed")
 
 
 def test_rights_survive_and_only_an_administrator_recovers(tmp_path):
+    """A lost node ends although its certificate has ended with it."""
     with secured(tmp_path) as cluster:
         reader, revoked = (
             cluster.user("reader", "read -n default"),
@@ -213,6 +233,7 @@ def test_rights_survive_and_only_an_administrator_recovers(tmp_path):
 
 
 def test_a_frozen_node_ends_when_it_wakes_and_one_that_has_recovered_too_is_reported(tmp_path):
+    """Two clusters of one name never both go on in silence."""
     with running(tmp_path) as cluster:
         one, two, three = cluster.nodes.values()
         verified(cluster)
@@ -230,3 +251,46 @@ def test_a_frozen_node_ends_when_it_wakes_and_one_that_has_recovered_too_is_repo
                 lambda node=node: "two clusters are named" in node.log(), f"node {node.number} reports"
             )
         assert (one.is_running(), two.is_running()) == (True, True)
+
+
+def test_a_survivor_finds_the_node_that_joined_while_it_was_down(tmp_path):
+    """That node has the newer group."""
+    with running(tmp_path) as cluster:
+        command(cluster, "plan pause --all")
+        verified(cluster)
+        one, two, three = cluster.nodes.values()
+        one.kill()
+        four = cluster.join(through=2)
+        command(cluster, f"shard move 2 --to 2,3,4 --wait --endpoints {two.address}")
+        with holdfast.connect_blocking(four.address, timeout_s=30) as client:
+            client.put("k", "new")
+            eventually(lambda: four.replicas()[0].revision > 0, "node 4 has the key")
+        two.kill()
+        three.kill()
+        one.start()
+        eventually(lambda: both_answer(cluster, one), "node 1 finds node 4")
+        apply(cluster, one, plan_at(cluster, one)["plan"], "2,3")
+        with holdfast.connect_blocking(one.address, timeout_s=30) as client:
+            assert client.get("k").value == b"new"
+
+
+def test_a_cluster_from_before_rights_continues_after_a_restart_halfway(tmp_path):
+    """At the level that the recovery stores, a node without an access table serves nobody."""
+    cluster = ProcessCluster(tmp_path, module=INTERRUPTED, extra="initial_level = 0")
+    with contextlib.closing(cluster):
+        cluster.start(init=True)
+        with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
+            client.put("k", "v")
+        verified(cluster)
+        one = cluster.nodes[1]
+        cluster.nodes[2].kill()
+        cluster.nodes[3].kill()
+        plan = plan_at(cluster, one)
+        assert plan["finalizes_upgrade"]
+        (one.config.parent / "die-after").write_text("CLOSE")
+        apply(cluster, one, plan["plan"], "2,3", UNKNOWN)
+        assert (one.reap(), (one.config.parent / "data/access.table").exists()) == (9, True)
+        one.start()
+        apply(cluster, one, plan_at(cluster, one)["plan"], "2,3")
+        with holdfast.connect_blocking(one.address, timeout_s=30) as client:
+            assert client.get("k").value == b"v"

@@ -126,6 +126,7 @@ STOPS_AT = {
         "holdfast_cli.admin.*",  # only as types
         "holdfast_cli.placement.*",
         "holdfast_cli.backup.*",
+        "holdfast_cli.recovery.*",
         "holdfast_node.access.*",
         "holdfast_node.cache.encoding.columns",
         "holdfast_node.cache.encoding.commands",
@@ -148,6 +149,7 @@ STOPS_AT = {
         "holdfast_node.placement.commands",
         "holdfast_node.placement.image",
         "holdfast_node.placement.stored",
+        "holdfast_node.recovery.*",
         "holdfast_node.requests.peer_links",
         "holdfast_node.rpc.*",
         "holdfast_node.node_messages",

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from holdfast_node.feature_levels import LEVEL_MAX
 
 from tests.release import format_surface, output, record
 from tests.release.comparing import broken, broken_calls, broken_output, differences
@@ -25,7 +26,10 @@ WHAT_TO_DO = (
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_public_interface_of_a_release_still_exists(release: str, part: str) -> None:
     """The SDK, command line, settings, metrics and holdfast.v1 may only grow."""
-    found = sorted(broken(record.read(release, part), record.PARTS[part]()))
+    then = record.read(release, part)
+    if "initial_level" in then.get("settings", ()):  # its default is the highest level, whichever that is
+        then["settings"]["initial_level"]["default"] = LEVEL_MAX
+    found = sorted(broken(then, record.PARTS[part]()))
 
     assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
 

@@ -41,6 +41,12 @@ def stored_table(directory: DataDirectory) -> AccessTable | None:
     return None
 
 
+def store_table(directory: DataDirectory, table: AccessTable) -> None:
+    """Raises OSError."""
+    data = node_messages.encode(AccessUpdate(0, table.version, table.rows))
+    directory.save_access(zlib.compress(data, 1))
+
+
 class AccessSync:
     """See the module docstring."""
 
@@ -81,7 +87,7 @@ class AccessSync:
             table = self._gate.table
             try:
                 if table.version != self._stored:
-                    await asyncio.to_thread(self._store, table)
+                    await asyncio.to_thread(store_table, self._directory, table)
             except OSError as problem:  # tried again after the next poll
                 if not has_failed:
                     log.warning("access.not_stored version=%d: %s", table.version, problem)
@@ -89,10 +95,6 @@ class AccessSync:
             else:
                 self._stored, has_failed = table.version, False
                 self._poll()
-
-    def _store(self, table: AccessTable) -> None:
-        data = node_messages.encode(AccessUpdate(0, table.version, table.rows))
-        self._directory.save_access(zlib.compress(data, 1))
 
     def _poll(self) -> None:
         core = self._core

@@ -105,6 +105,8 @@ class PlacementAgent:
         self._levels = levels
         self.obeys = True
         """False during a recovery: orders are ignored."""
+        self.plan_min = 0
+        """Earlier plans were dropped by a recovery. Their orders may still be on the way."""
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
@@ -268,7 +270,7 @@ class PlacementAgent:
         name = order.group, type(order)
         if replica is None or not replica.is_leader or name in self._proposing:
             return
-        if replica.state.max_aborted_plan >= order.plan:
+        if replica.state.max_aborted_plan >= order.plan or order.plan < self.plan_min:
             return
         if isinstance(order, node_messages.SealOrder):
             if replica.state.sealed is not None:

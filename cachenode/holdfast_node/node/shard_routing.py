@@ -103,20 +103,27 @@ class Routing(Generic[H]):
 
         They serve before a published map contains them.
         """
-        self._ahead.update((entry.group, entry) for entry in entries)
-        self._overlay()
+        learned = {entry.group: entry for entry in entries}
+        if not self._ahead.keys().isdisjoint(learned):
+            self._ahead |= learned
+            self._overlay()
+        elif newer := self._newer(learned.values()):  # a recovery brings hundreds, one by one
+            self._ahead |= newer
+            self.map = self.map.overlaid(newer.values())
+            self._find_serving()
 
-    def _overlay(self) -> None:
-        """Overlays the published map with the learned entries that are newer, and forgets the others.
-
-        Each split, merge or move gives a key's shard a higher group id, so the higher id is the newer entry.
-        """
+    def _newer(self, entries: Iterable[MapEntry]) -> dict[int, MapEntry]:
+        """Each split, merge or move gives a key's shard a higher group id, so the higher id is newer."""
         published = self._published
-        self._ahead = {
+        return {
             entry.group: entry
-            for entry in self._ahead.values()
+            for entry in entries
             if any(known.group < entry.group for known in published.overlapping(entry.namespace, entry.range))
         }
+
+    def _overlay(self) -> None:
+        """Overlays the published map with the learned entries that are newer, and forgets the others."""
+        self._ahead = self._newer(self._ahead.values())
         self.map = self._published.overlaid(self._ahead.values()) if self._ahead else self._published
         self._find_serving()
 

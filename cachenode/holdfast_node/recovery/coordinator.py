@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from typing import NamedTuple, TypeVar, cast
 
 from holdfast._shared.protocol.shard_messages import shard_message
@@ -28,6 +28,7 @@ from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.controller import metadata_of
+from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.recovery.new_cluster import active_level, new_cluster, newest_rights
 from holdfast_node.recovery.outcome import Outcome, decide, given_up, known_by
 from holdfast_node.recovery.survivor import Survivor
@@ -68,8 +69,12 @@ class Coordinator:
     async def plan(self) -> Surveyed:
         """Asks every node that any answering node knows. Changes nothing. Raises HoldfastError."""
         me = self._core.node
-        addresses = self._core.addresses.peers_of(me)
         answers, asked = {me: self._survivor.survey()}, {me}
+        addresses = {
+            **answers[me].strangers,
+            **known_by(answers).addresses(),
+            **self._core.addresses.peers_of(me),
+        }
         while unasked := sorted(addresses.keys() - asked):
             found = await _all(self._first_answer(node, addresses[node]) for node in unasked)
             answers |= {
@@ -77,6 +82,9 @@ class Coordinator:
             }
             asked.update(unasked)
             addresses = known_by(answers).addresses() | addresses
+            addresses = {
+                n: at for survey in answers.values() for n, at in survey.strangers.items()
+            } | addresses
         # Again, because the nodes that do not answer have taken seconds, which would count as lost time.
         surveyed = await self._survey(Step(), answers.keys(), addresses)
         _check(surveyed.outcome, me)
@@ -90,7 +98,7 @@ class Coordinator:
         except HoldfastError as problem:
             if problem.reason in _SILENT or node in self._survivor.latest().lost:
                 return None
-            advice = "Upgrade it" if problem.field == "method" else "Repair it"
+            advice = "Upgrade it" if problem.field == "method" else "Use it as the endpoint, repair it"
             raise _refusal(
                 f"node {node} at {address} cannot take part: {problem.message}. {advice}, or stop it"
             ) from None
@@ -119,7 +127,9 @@ class Coordinator:
             peers = self._core.addresses.peer_addresses()
             attempt = pb.RecoveryAttempt(
                 plan=plan,
-                incarnation=max(1000 * self._wall_ms(), max(seen) + 1),
+                incarnation=(max(1000 * self._wall_ms(), *seen) | NODE_ID_MAX)
+                + 1
+                + self._core.node,  # unique
                 lost=sorted(outcome.lost | given_up(outcome.surveys)),
                 lost_addresses=[peers[node] for node in sorted(outcome.lost) if node in peers],
             )
@@ -162,18 +172,21 @@ class Coordinator:
         The first round ends all orders, so the second one sees every Seal that can ever be committed.
         """
         nodes, step = first.outcome.surveys.keys(), Step(kind=Step.KIND_CLOSE, attempt=attempt)
-        await self._survey(step, nodes, first.addresses)
+        before = await self._survey(step, nodes, first.addresses)
+        running = {each.entry.group for each in before.outcome.held if not each.facts.closed}
         while True:
-            surveyed = await self._survey(step, nodes, first.addresses)
+            surveyed = await self._survey(step, nodes, first.addresses, running)
             closing = surveyed.outcome.to_close()
             if all(each.facts.closed for each in surveyed.outcome.held if each.entry.group in closing):
                 return surveyed
             step.attempt.closed[:] = sorted(closing)
 
-    async def _survey(self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str]) -> Surveyed:
+    async def _survey(
+        self, step: Step, nodes: Iterable[int], addresses: Mapping[int, str], running: Container[int] = ()
+    ) -> Surveyed:
         asked_ms, numbers = self._wall_ms(), list(nodes)
         found = await _all(self._take(node, addresses, step) for node in numbers)
-        return Surveyed(decide(dict(zip(numbers, found, strict=True))), asked_ms, addresses)
+        return Surveyed(decide(dict(zip(numbers, found, strict=True)), running), asked_ms, addresses)
 
     async def _take(self, node: int, addresses: Mapping[int, str], step: Step) -> pb.RecoverySurvey:
         if node == self._core.node:
@@ -184,9 +197,7 @@ class Coordinator:
 def _check(outcome: Outcome, me: int) -> None:
     """Raises HoldfastError if a recovery would lose more than it must."""
     if me not in outcome.surveys:
-        raise _refusal(
-            f"node {me} is no longer a member: ask one of the nodes {ids(sorted(outcome.surveys))}"
-        )
+        raise _refusal(f"node {me} is no longer a member of the cluster: use another endpoint")
     missing = outcome.lost - given_up(outcome.surveys)
     for node, survey in outcome.surveys.items():
         if alive := sorted(missing.intersection(survey.connected)):
@@ -201,6 +212,14 @@ def _check(outcome: Outcome, me: int) -> None:
             raise _refusal(
                 f"the only replica of group {source.entry.group} has stopped: {source.facts.stopped}."
                 f" Restart node {source.node}"
+            )
+    for node, survey in outcome.surveys.items():
+        sources = {each.source.entry.group: each.source for each in outcome.rebuilt if each.source}
+        needed = sum(source.facts.snapshot_bytes for source in sources.values() if source.node == node)
+        if needed > survey.free_bytes:
+            raise _refusal(
+                f"node {node} needs {needed >> 20} MiB of disk space for the new snapshots, and has"
+                f" {survey.free_bytes >> 20} MiB: free some"
             )
     if newest_rights(outcome) is None and active_level(outcome) >= ACCESS_LEVEL:
         raise _refusal("no survivor has the users and roles: save the keys, and restore a backup")

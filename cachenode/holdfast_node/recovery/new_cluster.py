@@ -94,7 +94,10 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
 
 
 def _groups(outcome: Outcome) -> list[int]:
-    return [*(entry.group for entry in outcome.known.entries()), *(each.entry.group for each in outcome.held)]
+    return [
+        *(entry.group for entry in outcome.known.shards.shards),
+        *(each.entry.group for each in outcome.held),
+    ]
 
 
 def _node(outcome: Outcome, number: int) -> Node:
@@ -107,7 +110,14 @@ def _node(outcome: Outcome, number: int) -> Node:
     if stored is None:
         return own._replace(zone=zone)
     zone = stored.zone if outcome.known.is_state_newest else zone
-    return own._replace(zone=zone, labels=stored.labels, weight=stored.weight)
+    return stored._replace(
+        address=own.address,
+        http=own.http,
+        zone=zone,
+        incarnation=own.incarnation,
+        expected=False,
+        peer_port=own.peer_port,
+    )
 
 
 def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:

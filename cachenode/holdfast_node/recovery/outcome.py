@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
 from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
+from holdfast.shardmap import ShardMap
 
 from holdfast_node import node_messages
 from holdfast_node.node_messages import ClusterMetadata
@@ -58,9 +59,9 @@ class Known(NamedTuple):
             return self.state.addresses()
         return {node.id: node.address for node in self.metadata.nodes}
 
-    def entries(self) -> tuple[MapEntry, ...]:
-        """The shards of the map."""
-        return (self.state.shard_map() if self.is_state_newest else self.metadata.map).shards
+    @property
+    def shards(self) -> ShardMap:
+        return self.state.shard_map() if self.is_state_newest else self.metadata.map
 
 
 class Rebuilt(NamedTuple):
@@ -132,8 +133,8 @@ def given_up(surveys: Surveys) -> set[int]:
     return {node for survey in surveys.values() for node in survey.attempt.lost}
 
 
-def decide(answers: Surveys) -> Outcome:
-    """See the module docstring."""
+def decide(answers: Surveys, running: Container[int] = ()) -> Outcome:
+    """See the module docstring. running: groups that were not closed before the present attempt."""
     banned = given_up(answers)
     known = known_by({node: survey for node, survey in answers.items() if node not in banned} or answers)
     members = known.addresses().keys()
@@ -142,25 +143,36 @@ def decide(answers: Surveys) -> Outcome:
     groups: dict[int, list[Held]] = {}
     for each in held:
         groups.setdefault(each.entry.group, []).append(each)
+    # An earlier attempt may have given the keys of these to a node that is lost now.
+    ended = {each.entry.group for each in held if each.facts.closed and each.entry.group not in running}
+    groups = {n: replicas for n, replicas in groups.items() if n in ended or not _is_deleted(replicas, known)}
+    # Members can be missing from all metadata: those that have just joined, and those that are gone.
+    named = {replica.node for entry in known.shards.shards for replica in entry.replicas}
+    named.update(known.state.placement.replicas if known.is_state_newest else known.metadata.placement)
+    best = [max(replicas, key=_rank) for replicas in groups.values()]
     kept, rebuilt = [], []
     for newest in _namespaces(known, held):
-        sources = [
-            max(replicas, key=_rank)
-            for replicas in groups.values()
-            if (replicas[0].entry.namespace, replicas[0].entry.units) == (newest.namespace, newest.units)
-        ]
+        sources = [s for s in best if (s.entry.namespace, s.entry.units) == (newest.namespace, newest.units)]
         for keys, source in _winners(sources):
             replicas = groups[source.entry.group] if source is not None else []
+            named.update(replica.node for each in replicas for replica in each.entry.replicas)
             if source is not None and keys == source.entry.range and _is_settled(replicas, surveys):
                 kept.append(source.entry)
-            else:
-                is_whole = _has_majority(replicas) and not _is_replaced(replicas, keys, surveys)
-                rebuilt.append(Rebuilt(newest._replace(range=keys), source, is_whole))
-    placement = _placement_group(known, held)
-    # A group that is newer than all metadata may name nodes that have joined since.
-    named = {r.node for each in held if each.entry.group >= _next_group(known) for r in each.entry.replicas}
+                continue
+            has_run = source is not None and source.entry.group not in ended
+            is_whole = has_run and _has_majority(replicas) and not _is_replaced(replicas, keys, surveys)
+            rebuilt.append(Rebuilt(newest._replace(range=keys), source, is_whole))
     lost = frozenset((members | named) - surveys.keys())
-    return Outcome(known, surveys, lost, held, kept, rebuilt, not _has_majority(groups.get(placement, [])))
+    is_placement_lost = not _has_majority(groups.get(_placement_group(known, held), []))
+    return Outcome(known, surveys, lost, held, kept, rebuilt, is_placement_lost)
+
+
+def _is_deleted(replicas: list[Held], known: Known) -> bool:
+    """Whether the map has replaced a group that was never sealed: its namespace was created again."""
+    entry = replicas[0].entry
+    is_outdated = any(e.group > entry.group for e in known.shards.overlapping(entry.namespace, entry.range))
+    # A Seal would be in the log of one of any majority.
+    return is_outdated and _has_majority(replicas) and not any(each.facts.targets for each in replicas)
 
 
 def _held(surveys: Surveys) -> list[Held]:
@@ -175,7 +187,7 @@ def _placement_group(known: Known, held: list[Held]) -> int:
 
 
 def _next_group(known: Known) -> int:
-    return max([known.state.next_group, *(entry.group + 1 for entry in known.entries())])
+    return max([known.state.next_group, *(entry.group + 1 for entry in known.shards.shards)])
 
 
 def _namespaces(known: Known, held: list[Held]) -> list[MapEntry]:
@@ -186,7 +198,9 @@ def _namespaces(known: Known, held: list[Held]) -> list[MapEntry]:
     """
     next_group = _next_group(known)
     newer = (each.entry for each in held if each.entry.group >= next_group)
-    newest = {entry.namespace: entry for entry in sorted((*known.entries(), *newer), key=lambda e: e.group)}
+    newest = {
+        entry.namespace: entry for entry in sorted((*known.shards.shards, *newer), key=lambda e: e.group)
+    }
     return [newest[name] for name in sorted(newest) if name != PLACEMENT_NAMESPACE]
 
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+import shutil
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -34,11 +35,13 @@ from holdfast_node.cache.encoding.commands import (
     policy_message,
     seal_message,
 )
+from holdfast_node.cache.keyspace.bucket import RECORD_OVERHEAD
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
 from holdfast_node.data_directory import RECOVERY, RESTORE_OR_RESET, DataDirectory, DirectoryRefusedError
 from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.free_in_steps import free_in_steps
+from holdfast_node.node.access_sync import store_table
 from holdfast_node.node.local_replicas import FIRST_POSITION
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import LocalReplica, ReplicaState
@@ -51,7 +54,8 @@ from holdfast_node.v1 import recovery_pb2 as pb
 
 log = logging.getLogger(__name__)
 
-SNAPSHOT_POLL_S = 0.02
+SNAPSHOT_POLL_S = 0.1
+SNAPSHOT_S = 120.0
 
 
 @dataclass(slots=True)
@@ -88,10 +92,12 @@ class Survivor:
         *,
         lost_changed: Callable[[], None],
         switch: Callable[[int], None],
+        strangers: Mapping[int, str],
     ) -> None:
         """Reads the attempt that an earlier process stored. Raises DirectoryRefusedError.
 
         lost_changed: called after `lost` has grown. switch: serves clients under another incarnation.
+        strangers: see `RecoverySurvey`.
         """
         self.node = core.node
         self._core = core
@@ -108,6 +114,7 @@ class Survivor:
         )
         self._lost_changed = lost_changed
         self._switch = switch
+        self._strangers = strangers
         self._lock = asyncio.Lock()
         self._closed: dict[int, _Closed] = {}
         try:
@@ -156,6 +163,8 @@ class Survivor:
             access=gate.table.rows,
             replicas=[self._facts(replica) for replica in core.local_replicas.replicas.values()],
             attempt=self.latest(),
+            strangers=self._strangers,
+            free_bytes=shutil.disk_usage(self._directory.path).free,
         )
         for closed in self._closed.values():
             found.replicas.append(closed.facts)
@@ -189,12 +198,13 @@ class Survivor:
         for seal in filter(None, seals if sealed is None else [*seals, sealed.seal()]):
             facts.targets.extend(seal_message(seal).targets)
         facts.revision = replica.state.revision
+        facts.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
         facts.policy.CopyFrom(policy_message(replica.state.policy))
         # A sealed group goes on proving its age, while other groups take the writes.
         age_ms = group.age_ms() if sealed is None else None
         if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
-            age_ms = max(0, self._driver.clock.wall_ms() - replica.state.stamp_ms)
-        if age_ms is not None:
+            age_ms = self._driver.clock.wall_ms() - replica.state.stamp_ms
+        if age_ms is not None and age_ms >= 0:
             facts.age_ms = age_ms
         return facts
 
@@ -215,6 +225,7 @@ class Survivor:
             elif step.kind == step.KIND_REBUILD:
                 await self._rebuild(shard_of(step.shard), step.source, step.revision)
             elif isinstance(metadata := node_messages.decode(step.metadata), node_messages.ClusterMetadata):
+                self._core.agent.plan_min = metadata.placement_group  # the counters have jumped to one number
                 self._core.update_metadata(metadata)
         return pb.RecoverySurvey()
 
@@ -256,6 +267,8 @@ class Survivor:
         await self._durable(max((group.journal.appended_lsn for group in groups), default=0))
 
     def _store(self, attempt: pb.RecoveryAttempt) -> None:
+        if self._directory.saved_access() is None and self._gate.is_known.is_set():
+            store_table(self._directory, self._gate.table)  # at the new level, no file means: not known
         self._directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
         self._attempt = attempt
 
@@ -279,8 +292,10 @@ class Survivor:
         """Makes the kept shards independent of their sources, which are closed."""
         replicas = self._core.local_replicas
         for group in list(replicas.replicas):
+            until = self._driver.clock.monotonic() + SNAPSHOT_S
             while not replicas.has_own_snapshot(group):
-                if why := self._driver.groups[group].stopped or self._driver.disk_shortage():
+                late = "see the node's log" if self._driver.clock.monotonic() > until else ""
+                if why := self._driver.groups[group].stopped or self._driver.disk_shortage() or late:
                     raise error(Reason.CONDITION_FAILED, f"group {group} cannot write a snapshot: {why}")
                 replicas.snapshot(group)
                 await asyncio.sleep(SNAPSHOT_POLL_S)
@@ -308,6 +323,7 @@ class Survivor:
 
     async def _create(self, entry: MapEntry, state: ReplicaState) -> None:
         """Writes the snapshot of a new group, then its creation record."""
+        assert self._driver.creation_record(entry.group) is None, "each attempt has ids of its own"
         writer, image = self._driver.store.begin(entry.group, *FIRST_POSITION), state.freeze()
         try:
             for chunk in image.chunks():

@@ -141,7 +141,9 @@ class Handlers:
             return await method.serve(request, call)
         if name in ("Placement/JoinCluster", "Placement/ListNodes"):
             call.caller = caller = caller.joining(request if name == "Placement/JoinCluster" else None)
-        if self._may_have_rights and caller.name != LOCAL:
+        # Without a placement group, only a recovery can bring the rights to a node that lacks them.
+        is_trusted = caller.name == LOCAL or (name == "Recovery/StepRecovery" and caller.is_node)
+        if self._may_have_rights and not is_trusted:
             await context.formed()
         rights.authorize(caller, name, request)
         if not (context.gate.enabled or self._audits_always or name.startswith("Access/")):

@@ -158,6 +158,26 @@ class RecoverySurvey(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class StrangersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_INCARNATION_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
@@ -167,12 +187,16 @@ class RecoverySurvey(_message.Message):
     ACCESS_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
+    STRANGERS_FIELD_NUMBER: _builtins.int
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     cluster_incarnation: _builtins.int
     metadata: _builtins.bytes
     """Its ClusterMetadata, as node_messages.proto frames it."""
     access_version: _builtins.int
     """Its copy of the access table. Version 0: it has none."""
+    free_bytes: _builtins.int
+    """Of the disk with its data."""
     @_builtins.property
     def node(self) -> _placement_pb2.PlacementNode:
         """The answering node: id, addresses, zone and incarnation."""
@@ -189,6 +213,10 @@ class RecoverySurvey(_message.Message):
     def attempt(self) -> Global___RecoveryAttempt:
         """The latest attempt in which it took part."""
 
+    @_builtins.property
+    def strangers(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """Addresses of nodes that have contacted it, and that it does not know. They may have joined while it was down."""
+
     def __init__(
         self,
         *,
@@ -201,10 +229,12 @@ class RecoverySurvey(_message.Message):
         access: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         replicas: _abc.Iterable[Global___SurvivingReplica] | None = ...,
         attempt: Global___RecoveryAttempt | None = ...,
+        strangers: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        free_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "access_version", b"access_version", "attempt", b"attempt", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "connected", b"connected", "metadata", b"metadata", "node", b"node", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "access_version", b"access_version", "attempt", b"attempt", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "connected", b"connected", "free_bytes", b"free_bytes", "metadata", b"metadata", "node", b"node", "replicas", b"replicas", "strangers", b"strangers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -224,6 +254,7 @@ class SurvivingReplica(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     POLICY_FIELD_NUMBER: _builtins.int
     CHUNKS_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_BYTES_FIELD_NUMBER: _builtins.int
     last_term: _builtins.int
     """The end of its log."""
     last_index: _builtins.int
@@ -235,6 +266,8 @@ class SurvivingReplica(_message.Message):
     """Why it has stopped by itself. Empty: it has not."""
     revision: _builtins.int
     """Of a shard."""
+    snapshot_bytes: _builtins.int
+    """About the size of a snapshot of its keys."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard:
         """Without a namespace: of the placement group."""
@@ -262,10 +295,11 @@ class SurvivingReplica(_message.Message):
         revision: _builtins.int = ...,
         policy: _command_pb2.Policy | None = ...,
         chunks: _abc.Iterable[_builtins.bytes] | None = ...,
+        snapshot_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "policy", b"policy", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "chunks", b"chunks", "closed", b"closed", "last_index", b"last_index", "last_term", b"last_term", "policy", b"policy", "revision", b"revision", "shard", b"shard", "stopped", b"stopped", "targets", b"targets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "chunks", b"chunks", "closed", b"closed", "last_index", b"last_index", "last_term", b"last_term", "policy", b"policy", "revision", b"revision", "shard", b"shard", "snapshot_bytes", b"snapshot_bytes", "stopped", b"stopped", "targets", b"targets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
     _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015

@@ -17,4 +17,4 @@ if TYPE_CHECKING:
 else:
     shard_messages = on_use("holdfast._shared.protocol.shard_messages")
 
-load_on_use(__name__, "access", "client", "comparison", "connection", "progress_display", "recovery_client")
+load_on_use(__name__, "access", "client", "comparison", "connection", "progress_display")

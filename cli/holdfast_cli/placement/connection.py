@@ -75,6 +75,7 @@ class PlacementConnection:
 
     services: tuple[Any, ...] = (PlacementStub,)
     """The stubs whose methods it calls."""
+    after_unknown = "Check `holdfast op list` and `holdfast node list` before you retry"
 
     def __init__(
         self, endpoints: str, timeout_s: float, tls: Tls | bool = False, api_token: str | Path = ""
@@ -201,7 +202,7 @@ class PlacementConnection:
                 return await getattr(self.stub(address), method)(request, timeout=timeout_s)
             except grpc.aio.AioRpcError as failure:
                 if failure.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                    raise _error_of_change(address, failure) from None
+                    raise _error_of_change(address, failure, self.after_unknown) from None
                 failures.add_old(address)
         raise failures.error(method)
 
@@ -264,7 +265,7 @@ class _Failures:
         )
 
 
-def _error_of_change(address: str, failure: grpc.aio.AioRpcError) -> Exception:
+def _error_of_change(address: str, failure: grpc.aio.AioRpcError, advice: str) -> Exception:
     """A failed change: refused if the node's error or the status code proves it, otherwise unknown."""
     refusal = refusal_of(failure)
     if refusal is not None:
@@ -272,8 +273,4 @@ def _error_of_change(address: str, failure: grpc.aio.AioRpcError) -> Exception:
     text = f"{address}: {failure.details() or failure.code().name}"
     if failure.code() in _REFUSALS:
         return CommandError(f"{text}; nothing was changed", EXIT_REFUSED)
-    return CommandError(
-        f"{text}; outcome unknown: it may have been applied. Check `holdfast op list` and"
-        " `holdfast node list` before you retry",
-        EXIT_UNKNOWN,
-    )
+    return CommandError(f"{text}; outcome unknown: it may have been applied. {advice}", EXIT_UNKNOWN)

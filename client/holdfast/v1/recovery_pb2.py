@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/recovery.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/types.proto\"\x88\x02\n\x0cRecoveryPlan\x12\n\n\x02id\x18\x01 \x01(\t\x12\"\n\x04lost\x18\x02 \x03(\x0b\x32\x14.holdfast.v1.Replica\x12\'\n\tsurvivors\x18\x03 \x03(\x0b\x32\x14.holdfast.v1.Replica\x12+\n\x06ranges\x18\x04 \x03(\x0b\x32\x1b.holdfast.v1.RecoveredRange\x12\x13\n\x0bshards_kept\x18\x05 \x01(\r\x12\x16\n\x0eplacement_lost\x18\x06 \x01(\x08\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x07 \x01(\x04\x12\x19\n\x11\x66inalizes_upgrade\x18\x08 \x01(\x08\x12\x12\n\nunfinished\x18\t \x01(\x08\"e\n\x0eRecoveredRange\x12\"\n\x06source\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\x19\n\x11\x63omplete_until_ms\x18\x02 \x01(\x04\x12\x14\n\x0chas_majority\x18\x03 \x01(\x08\"\x18\n\x16GetRecoveryPlanRequest\"B\n\x17GetRecoveryPlanResponse\x12\'\n\x04plan\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\"/\n\x14\x41pplyRecoveryRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03off\x18\x02 \x03(\r\"@\n\x15\x41pplyRecoveryResponse\x12\'\n\x04plan\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\"#\n\x13StepRecoveryRequest\x12\x0c\n\x04step\x18\x01 \x01(\x0c\"&\n\x14StepRecoveryResponse\x12\x0e\n\x06survey\x18\x01 \x01(\x0c\x32\x95\x02\n\x08Recovery\x12\\\n\x0fGetRecoveryPlan\x12#.holdfast.v1.GetRecoveryPlanRequest\x1a$.holdfast.v1.GetRecoveryPlanResponse\x12V\n\rApplyRecovery\x12!.holdfast.v1.ApplyRecoveryRequest\x1a\".holdfast.v1.ApplyRecoveryResponse\x12S\n\x0cStepRecovery\x12 .holdfast.v1.StepRecoveryRequest\x1a!.holdfast.v1.StepRecoveryResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/recovery.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/types.proto\"\xa0\x02\n\x0cRecoveryPlan\x12\n\n\x02id\x18\x01 \x01(\t\x12\"\n\x04lost\x18\x02 \x03(\x0b\x32\x14.holdfast.v1.Replica\x12\'\n\tsurvivors\x18\x03 \x03(\x0b\x32\x14.holdfast.v1.Replica\x12+\n\x06ranges\x18\x04 \x03(\x0b\x32\x1b.holdfast.v1.RecoveredRange\x12\x13\n\x0bshards_kept\x18\x05 \x01(\r\x12\x16\n\x0eplacement_lost\x18\x06 \x01(\x08\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x07 \x01(\x04\x12\x19\n\x11\x66inalizes_upgrade\x18\x08 \x01(\x08\x12\x12\n\nunfinished\x18\t \x01(\x08\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\n \x01(\x08\"e\n\x0eRecoveredRange\x12\"\n\x06source\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\x19\n\x11\x63omplete_until_ms\x18\x02 \x01(\x04\x12\x14\n\x0chas_majority\x18\x03 \x01(\x08\"\x18\n\x16GetRecoveryPlanRequest\"B\n\x17GetRecoveryPlanResponse\x12\'\n\x04plan\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\"/\n\x14\x41pplyRecoveryRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03off\x18\x02 \x03(\r\"@\n\x15\x41pplyRecoveryResponse\x12\'\n\x04plan\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\"#\n\x13StepRecoveryRequest\x12\x0c\n\x04step\x18\x01 \x01(\x0c\"&\n\x14StepRecoveryResponse\x12\x0e\n\x06survey\x18\x01 \x01(\x0c\x32\x95\x02\n\x08Recovery\x12\\\n\x0fGetRecoveryPlan\x12#.holdfast.v1.GetRecoveryPlanRequest\x1a$.holdfast.v1.GetRecoveryPlanResponse\x12V\n\rApplyRecovery\x12!.holdfast.v1.ApplyRecoveryRequest\x1a\".holdfast.v1.ApplyRecoveryResponse\x12S\n\x0cStepRecovery\x12 .holdfast.v1.StepRecoveryRequest\x1a!.holdfast.v1.StepRecoveryResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -24,21 +24,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
   _globals['_RECOVERYPLAN']._serialized_start=69
-  _globals['_RECOVERYPLAN']._serialized_end=333
-  _globals['_RECOVEREDRANGE']._serialized_start=335
-  _globals['_RECOVEREDRANGE']._serialized_end=436
-  _globals['_GETRECOVERYPLANREQUEST']._serialized_start=438
-  _globals['_GETRECOVERYPLANREQUEST']._serialized_end=462
-  _globals['_GETRECOVERYPLANRESPONSE']._serialized_start=464
-  _globals['_GETRECOVERYPLANRESPONSE']._serialized_end=530
-  _globals['_APPLYRECOVERYREQUEST']._serialized_start=532
-  _globals['_APPLYRECOVERYREQUEST']._serialized_end=579
-  _globals['_APPLYRECOVERYRESPONSE']._serialized_start=581
-  _globals['_APPLYRECOVERYRESPONSE']._serialized_end=645
-  _globals['_STEPRECOVERYREQUEST']._serialized_start=647
-  _globals['_STEPRECOVERYREQUEST']._serialized_end=682
-  _globals['_STEPRECOVERYRESPONSE']._serialized_start=684
-  _globals['_STEPRECOVERYRESPONSE']._serialized_end=722
-  _globals['_RECOVERY']._serialized_start=725
-  _globals['_RECOVERY']._serialized_end=1002
+  _globals['_RECOVERYPLAN']._serialized_end=357
+  _globals['_RECOVEREDRANGE']._serialized_start=359
+  _globals['_RECOVEREDRANGE']._serialized_end=460
+  _globals['_GETRECOVERYPLANREQUEST']._serialized_start=462
+  _globals['_GETRECOVERYPLANREQUEST']._serialized_end=486
+  _globals['_GETRECOVERYPLANRESPONSE']._serialized_start=488
+  _globals['_GETRECOVERYPLANRESPONSE']._serialized_end=554
+  _globals['_APPLYRECOVERYREQUEST']._serialized_start=556
+  _globals['_APPLYRECOVERYREQUEST']._serialized_end=603
+  _globals['_APPLYRECOVERYRESPONSE']._serialized_start=605
+  _globals['_APPLYRECOVERYRESPONSE']._serialized_end=669
+  _globals['_STEPRECOVERYREQUEST']._serialized_start=671
+  _globals['_STEPRECOVERYREQUEST']._serialized_end=706
+  _globals['_STEPRECOVERYRESPONSE']._serialized_start=708
+  _globals['_STEPRECOVERYRESPONSE']._serialized_end=746
+  _globals['_RECOVERY']._serialized_start=749
+  _globals['_RECOVERY']._serialized_end=1026
 # @@protoc_insertion_point(module_scope)

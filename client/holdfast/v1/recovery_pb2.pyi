@@ -32,6 +32,7 @@ class RecoveryPlan(_message.Message):
     ACCESS_VERSION_FIELD_NUMBER: _builtins.int
     FINALIZES_UPGRADE_FIELD_NUMBER: _builtins.int
     UNFINISHED_FIELD_NUMBER: _builtins.int
+    ACCESS_ENABLED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Names this plan for ApplyRecovery. Empty: every group has a majority, and there is nothing to recover."""
     shards_kept: _builtins.int
@@ -43,9 +44,11 @@ class RecoveryPlan(_message.Message):
     """The feature level rises, as by FinalizeUpgrade."""
     unfinished: _builtins.bool
     """ApplyRecovery has begun, and has not finished."""
+    access_enabled: _builtins.bool
+    """Whether rights are on by `access_version`."""
     @_builtins.property
     def lost(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Replica]:
-        """The members that do not answer. An empty address: no survivor knows it."""
+        """The nodes that do not answer. An empty address: no survivor knows it."""
 
     @_builtins.property
     def survivors(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Replica]: ...
@@ -65,10 +68,11 @@ class RecoveryPlan(_message.Message):
         access_version: _builtins.int = ...,
         finalizes_upgrade: _builtins.bool = ...,
         unfinished: _builtins.bool = ...,
+        access_enabled: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "finalizes_upgrade", b"finalizes_upgrade", "id", b"id", "lost", b"lost", "placement_lost", b"placement_lost", "ranges", b"ranges", "shards_kept", b"shards_kept", "survivors", b"survivors", "unfinished", b"unfinished"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_enabled", b"access_enabled", "access_version", b"access_version", "finalizes_upgrade", b"finalizes_upgrade", "id", b"id", "lost", b"lost", "placement_lost", b"placement_lost", "ranges", b"ranges", "shards_kept", b"shards_kept", "survivors", b"survivors", "unfinished", b"unfinished"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -96,6 +96,8 @@ class HandshakeRules:
         self._peers = peers
         self._known = known
         self._clock = clock
+        self.strangers: dict[int, str] = {}
+        """Addresses of nodes of this cluster that were refused as unknown. They may have joined since."""
         self._refusals: dict[str, str] = {}
 
     def greeting(self, epoch: int, peer: int = 0) -> Hello:
@@ -128,6 +130,8 @@ class HandshakeRules:
             self.report_other_cluster(hello)
             return proof
         if hello.node not in self._peers:
+            if len(self.strangers) < REFUSALS_MAX and 0 < len(hello.address) < REFUSAL_CHARS_MAX:
+                self.strangers[hello.node] = hello.address
             return f"node {hello.node} is not a peer of node {self.hello.node}: {_NO_PEER}"
         if hello.program_level < self._known.active_level:
             return (

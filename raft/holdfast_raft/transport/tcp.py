@@ -114,6 +114,7 @@ class TcpTransport:
         self._rules = HandshakeRules(
             hello, self._peers, known_nodes, clock, tls, listener.met_other_cluster, resolve
         )
+        self.strangers = self._rules.strangers
         self._acceptor = Acceptor(self._rules, self)
         self._receiver: Receiver = _NoReceiver()
         self._links: dict[int, Link] = {}

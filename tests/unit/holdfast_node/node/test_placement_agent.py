@@ -242,6 +242,17 @@ def test_an_aborted_plan_is_not_sealed() -> None:
     cluster.seal(plan=PLAN + 1)
 
 
+def test_a_plan_that_a_recovery_has_dropped_is_not_sealed() -> None:
+    """Its order may have been held up. The new map would not know the targets, and remove them."""
+    cluster = Cores()
+    cluster.led().core.agent.plan_min = PLAN + 1
+    cluster.told(SealOrder(PLAN, SOURCE, True, HALVES, ()))
+    cluster.world.run_for(0.3)
+    assert cluster.led().hosted(SOURCE).state.sealed is None
+
+    cluster.seal(plan=PLAN + 1)
+
+
 def test_a_proposal_without_an_outcome_is_retried() -> None:
     """A leader that was isolated proposes again when the order is repeated."""
     cluster = Cores()

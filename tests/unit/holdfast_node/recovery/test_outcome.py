@@ -68,6 +68,7 @@ def placement_replica(**changes):
 
 
 def test_the_halves_of_a_split_are_kept_although_the_placement_replica_has_not_seen_it():
+    """Its map would name a group that has ended, and its counters ids that are in use."""
     halves = shard(3, end=b"m"), shard(4, start=b"m")
     source = held(shard(2), targets=[{"group": 3, "replicas": [1, 2, 3]}])
     outcome = outcome_of(
@@ -86,18 +87,19 @@ def test_the_halves_of_a_split_are_kept_although_the_placement_replica_has_not_s
     "other",
     [
         pytest.param([held(shard(2, (1, 2, 4)), targets=[{"group": 3, "replicas": [1, 2, 4]}])], id="a Seal"),
-        pytest.param([held(shard(2, (1, 2, 4)), closed=True)], id="closed by an earlier attempt"),
         pytest.param([held(shard(2, (1, 2, 4)), stopped="a defect")], id="stopped"),
         pytest.param([], id="a surviving member without the replica"),
     ],
 )
 def test_a_shard_with_a_majority_that_needs_a_plan_is_rebuilt_without_loss(other):
+    """No plan outlasts a recovery."""
     own = held(shard(2, (1, 2, 4)))
     outcome = outcome_of(survey(1, own), survey(2, own), survey(4, *other))
     assert [each.has_majority for each in outcome.rebuilt] == [True]
 
 
 def test_a_sealed_source_stands_in_for_a_target_on_the_lost_nodes_and_may_lack_its_writes():
+    """The other half of its split is kept."""
     moved = [
         {"group": 3, "end": b"m", "replicas": [1, 2, 3]},
         {"group": 4, "start": b"m", "replicas": [3, 4, 5]},
@@ -109,6 +111,7 @@ def test_a_sealed_source_stands_in_for_a_target_on_the_lost_nodes_and_may_lack_i
 
 
 def test_the_log_with_the_later_term_wins_over_a_longer_one_and_over_a_stopped_replica():
+    """As in an election."""
     entry = shard(2, (1, 2, 3, 4, 5, 6, 7))
     logs = held(entry, (2, 5)), held(entry, (1, 9)), held(entry, (3, 9), stopped="a defect")
     outcome = outcome_of(*(survey(node, replica) for node, replica in enumerate(logs, 1)))
@@ -116,6 +119,7 @@ def test_the_log_with_the_later_term_wins_over_a_longer_one_and_over_a_stopped_r
 
 
 def test_replicas_of_a_deleted_namespace_do_not_return_and_those_of_a_new_one_do_not_evict():
+    """The id of the group tells them apart."""
     known = (shard(5),)
     deleted, recreated = shard(3, namespace="old"), shard(4, units=Units(1, b"/", hashed=True))
     new = held(shard(6, (1, 2, 9), namespace="new"), policy=policy_message(Policy(budget_bytes=77)))
@@ -129,6 +133,7 @@ def test_replicas_of_a_deleted_namespace_do_not_return_and_those_of_a_new_one_do
 
 
 def test_the_newest_rights_members_and_settings_count_whoever_has_them():
+    """A node that was removed takes no part."""
     lagging = placement_replica(access=AccessTable(2, {"user/revoked": b"x"}))
     newer = survey(2, epoch=2, members=(1, 2, 3), budget=5, access_version=3, access={"enabled": b"1"})
     outcome = outcome_of(survey(1, lagging, held(shard(2))), newer, survey(4, held(shard(2), (9, 9))))
@@ -139,11 +144,14 @@ def test_the_newest_rights_members_and_settings_count_whoever_has_them():
 
 
 def test_new_revisions_are_above_all_old_ones_if_the_clock_is_behind():
+    """An earlier restore has counted from a later time."""
     outcome = outcome_of(survey(1, held(shard(2), revision=10**17)))
     assert new_cluster(outcome, ATTEMPT, 1).revision > 10**17
 
 
 def test_a_plan_changes_with_what_it_would_lose_but_not_while_it_is_applied():
+    """So an old plan is refused, and an interrupted one continues."""
+
     def plan(*surveys):
         return outcome_of(*surveys).plan_id()
 
@@ -169,6 +177,7 @@ BOUNDS = (b"", b"c", b"g", b"m", b"t")
     )
 )
 def test_every_key_is_served_once_by_the_greatest_group_that_has_it(groups):
+    """Whichever replicas have survived."""
     bounds, on = (*BOUNDS, b""), {1: [], 2: []}
     for group, ((low, high), nodes) in enumerate(groups, 2):
         for node in nodes:
@@ -183,6 +192,7 @@ def test_every_key_is_served_once_by_the_greatest_group_that_has_it(groups):
 
 
 def test_a_placement_group_that_has_moved_to_the_lost_nodes_is_lost_although_its_source_has_a_majority():
+    """A sealed group decides nothing."""
     sealed = Sealed(1, True, 9, 1, (Target(3, b"", b"", (2, 3, 5)),), ())
     kept = held(shard(2, (1, 3, 4)))
 
@@ -190,3 +200,21 @@ def test_a_placement_group_that_has_moved_to_the_lost_nodes_is_lost_although_its
         return outcome_of(*(survey(node, placement_replica(**changes), kept) for node in (1, 4))).plan_id()
 
     assert (plan(), bool(plan(sealed=sealed))) == ("", True)
+
+
+def test_a_closed_group_loses_nothing_only_if_it_ran_until_this_attempt():
+    """An earlier attempt may have rebuilt it on a node that took writes and is lost now."""
+    surveys = {node: survey(node, held(shard(2), closed=True)) for node in (1, 2)}
+    assert [decide(surveys, running).rebuilt[0].has_majority for running in ((), (2,))] == [False, True]
+
+
+def test_nodes_that_were_replaced_at_their_addresses_count_as_lost():
+    """They are no members any more, but their shards still wait for them."""
+    outcome = outcome_of(survey(1, held(shard(2)), members=(1, 6)), survey(6, members=(1, 6)))
+    assert (outcome.lost, bool(outcome.plan_id())) == ({2, 3}, True)
+
+
+def test_a_running_group_of_a_namespace_that_was_created_again_is_no_survivor():
+    """Its keys were deleted, however fresh it can prove them."""
+    outcome = outcome_of(survey(1, held(shard(2, (1,))), shards=(shard(5, (3,)),)))
+    assert (outcome.kept, sources(outcome)) == ([], [(b"", b"", None)])

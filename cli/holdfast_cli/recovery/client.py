@@ -17,6 +17,7 @@ APPLY_S = 3600.0
 
 class _Connection(PlacementConnection):
     services = (RecoveryStub,)
+    after_unknown = "Run this command again once the node is back, or `holdfast recover plan` on another one"
 
     @property
     def query_timeout_s(self) -> float:

@@ -10,8 +10,9 @@ import click
 from holdfast_cli.commands import Options, cluster_options, note, noun, run, verb
 from holdfast_cli.output import age_text, count_text, print_json, print_table, range_text, shard_fields
 from holdfast_cli.parameters import NODE_IDS
-from holdfast_cli.placement import recovery_client, shard_messages
+from holdfast_cli.placement import shard_messages
 from holdfast_cli.placement.messages import json_fields
+from holdfast_cli.recovery import client
 
 if TYPE_CHECKING:
     from holdfast.v1.recovery_pb2 import RecoveredRange, RecoveryPlan
@@ -41,7 +42,7 @@ def plan(options: Options) -> None:
     It names the nodes that do not answer. For each range without a majority it names the surviving replica,
     and the time up to which that one has every acknowledged write.
     """
-    found = run(recovery_client.plan(options.endpoints, options.timeout_s, options.credentials))
+    found = run(client.plan(options.endpoints, options.timeout_s, options.credentials))
     if options.is_json:
         print_json(_plan_fields(found))
         return
@@ -56,6 +57,7 @@ def plan(options: Options) -> None:
     remarks = (
         f"{count_text(found.shards_kept, 'shard')} with a majority will stay unchanged",
         found.placement_lost and "the placement group has lost its majority",
+        f"rights will be {'on' if found.access_enabled else 'OFF'}",
         f"users, roles and tokens will be those of version {found.access_version}, the newest that survived",
         found.finalizes_upgrade and "this finalizes the upgrade: older versions cannot be used afterwards",
         found.unfinished and "a recovery has begun and must be finished",
@@ -82,7 +84,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
     interrupted, run it again.
     """
     options.note_cluster()
-    work = recovery_client.apply(options.endpoints, options.timeout_s, options.credentials, plan_id, off)
+    work = client.apply(options.endpoints, options.timeout_s, options.credentials, plan_id, off)
     done = run(work, writes=True, continues="the recovery continues. Run this command again to see its end")
     if options.is_json:
         print_json({"changed": done is not None, **(_plan_fields(done) if done else {"plan": plan_id})})
@@ -97,7 +99,9 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
 
 
 def _plan_fields(found: RecoveryPlan) -> dict[str, Any]:
-    names = "lost survivors shards_kept placement_lost access_version finalizes_upgrade unfinished"
+    names = (
+        "lost survivors shards_kept placement_lost access_enabled access_version finalizes_upgrade unfinished"
+    )
     return {
         "plan": found.id or None,
         **json_fields(found, names),

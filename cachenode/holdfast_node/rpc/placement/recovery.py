@@ -89,7 +89,8 @@ def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
     if not plan.id:
         return plan
     plan.shards_kept, plan.placement_lost = len(outcome.kept), outcome.is_placement_lost
-    plan.access_version = 0 if rights is None else rights.version
+    if rights is not None:
+        plan.access_version, plan.access_enabled = rights.version, rights.enabled
     plan.finalizes_upgrade, plan.unfinished = active_level(outcome) < RECOVERY_LEVEL, bool(outcome.unfinished)
     for entry, source, has_majority in outcome.rebuilt:
         shard = entry._replace(group=0, epoch=0, replicas=(), leader=0)
