@@ -131,8 +131,10 @@ class FaultyDisk:
         if operation == "sync" and faults.slow_s:
             faults.fired["slow"] += 1
             self._rest(faults.slow_s)
-        error = faults.errors.pop(operation, None)
+        error = faults.errors.get(operation)
         if error is not None:
+            if path.startswith("wal"):  # a node survives the failure of other files
+                del faults.errors[operation]
             faults.fired["error"] += 1
             raise OSError(error, os.strerror(error), path)
 

@@ -18,7 +18,7 @@ import heapq
 import itertools
 import logging
 import random
-from collections import ChainMap, deque
+from collections import deque
 from collections.abc import Callable
 
 from holdfast_raft.consensus.context import GroupView, Post
@@ -97,7 +97,7 @@ class Driver:
         self.committed.keep_only({group for group, facts in wal.groups() if not facts.retired})
         self.barriers = BarrierRounds(rng.getrandbits(64), patience=self.timing.timeout_min)
         self._replicas = Replicas(self, wal, self.barriers)
-        self.groups = self._replicas.groups
+        self.groups, with_closed = self._replicas.groups, self._replicas.all
         self.read_snapshot = self._replicas.read_snapshot
         self._copies = Copies(self, wal, self._replicas)
         self.files = runner.on_file_thread
@@ -129,9 +129,7 @@ class Driver:
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
         self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
-        self._retention = LogRetention(
-            wal, ChainMap(self.groups, self._replicas.closed), self._copies.table, clock, runner.on_wal_thread
-        )
+        self._retention = LogRetention(wal, with_closed, self._copies.table, clock, runner.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
         self._next_tick = now

@@ -16,6 +16,7 @@ docs/design/replication.md#replicas-and-connections, docs/design/placement.md#sp
 from __future__ import annotations
 
 import logging
+from collections import ChainMap
 from collections.abc import Callable, Iterator
 
 from holdfast_raft.consensus.context import GroupContext
@@ -46,11 +47,12 @@ class GroupIdUsedError(ValueError):
 
 
 class Replicas:
-    """See the module docstring. groups: those that are open, by id. closed: see `close`."""
+    """See the module docstring. groups: those that are open, by id. all: also the closed ones."""
 
     def __init__(self, node: GroupContext, wal: Wal, rounds: BarrierRounds) -> None:
         self.groups: dict[int, Group] = {}
-        self.closed: dict[int, Group] = {}
+        self._closed: dict[int, Group] = {}
+        self.all = ChainMap(self.groups, self._closed)
         self._node = node
         self._wal = wal
         self._rounds = rounds
@@ -218,7 +220,7 @@ class Replicas:
 
     def close(self, group: int) -> Group:
         """Stops an open replica, and keeps its log."""
-        closed = self.closed[group] = self.groups.pop(group)
+        closed = self._closed[group] = self.groups.pop(group)
         closed.stop("it is being recovered")
         return closed
 
@@ -230,7 +232,7 @@ class Replicas:
         found = self._wal.recovered.get(group)
         if found is not None:
             found.entries = []
-        self.closed.pop(group, None)
+        self._closed.pop(group, None)
         opened = self.groups.pop(group, None)
         if opened is not None:
             opened.stop("retired")
