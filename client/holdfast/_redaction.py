@@ -19,24 +19,26 @@ _NAME: Final = (
     r"|(?:secret|access|account|api|private)[_-]?key)"
 )
 _VALUE: Final = r"""(?:"[^"\n]{1,4096}"|'[^'\n]{1,4096}'|(?!\*\*\*)[^\s&'"]+)"""
-_PORT: Final = r"(?:\d{1,5}|PORT)(?![^\s/,;:'\"`).])"
+_PORT: Final = r"(?:\d{1,5}|PORT)(?![^\s/,;:'\"`).?])"
+_HOLDFAST_FORM: Final = r"(?i)(holdfast_[0-9a-f]{16}_)[0-9a-f]{8,}"  # an API token; its id is no secret
 # Each form keeps its first group and loses the rest. A message may have cut a secret short.
 _FORMS: Final = (
     r"(-----BEGIN[ A-Z']{0,20} '?PRIVATE[ ']{1,3}KEY-----)(?s:.+?)(?=-----END|\Z)",
-    r"(?i)(holdfast_[0-9a-f]{16}_)[0-9a-f]+",  # an API token; its id is no secret
+    _HOLDFAST_FORM,
     r"(?i)([0-9a-f]{16}_|holdfast_)[0-9a-f]{48,}",
     r"(AGE-SECRET-KEY-)\w+",
     r"()\beyJ[\w-]{8,512}\.[\w.-]{16,}",  # a JSON Web Token
-    r"(?i)(\bBearer |\bauthorization\W{1,4}Basic )[\w.~+/=-]{12,}",
+    r"(?i)(\bBearer |\bauthorization\W{1,4}Basic )(?!auth)[\w.~+/=-]{12,}",
     # The password of a URL, which may contain anything if nobody has escaped it.
     rf"(:/{{1,2}}[^\s/:\[]{{0,128}}:)(?:(?! |{_PORT})[^\n'\"]{{1,128}}(?=@[\w.-]+[:/]))?\S{{0,512}}(?=@)",
-    rf"(://[^\s/:\[]{{0,128}}:)(?!{_PORT}|\*\*\*@)[^\s'\"]{{6,}}",
+    rf"(://(?!arn:)[^\s/:\[]{{0,128}}:)(?!{_PORT}|\*\*\*@)[^\s'\"]{{6,}}",
     r"(\w:)(?!/)[^\s:]{1,128}(?=@[\w.-]{1,253}:\d|@tcp\()",  # the same without a scheme
     rf"(?i)((?:{_NAME}|\bpwd|[?&]sig|[?&]key)(?: ?= ?|[\"']: ?)){_VALUE}",
     rf"(--(?:[a-z]{{1,20}}-){{0,3}}{_NAME} (?!-)){_VALUE}",
 )
-# Every form has one of these. Most texts have none, and a node makes errors by the thousand.
-_SIGN: Final = re.compile(r"""(?i)[=@]|:/|--|["']:|_[0-9a-f]{16}|[0-9a-f]{16}_|-KEY-|eyJ|Bearer|Basic""")
+# Every form has one of these in lower case. Most texts have none, and a node makes errors by the thousand.
+# Each begins with a fixed character, which lets `re` skip ahead.
+_SIGN: Final = re.compile(r"""=|@|:/|--|":|':|_[0-9a-f]{8}|-key-|eyj|bearer|basic""")
 # What is random like a cloud key, a line of a private key or the second half of an API token.
 _RANDOM_CHARS: Final = 40
 _RANDOM: Final = re.compile(r"(?<![A-Za-z0-9+/])(?<!base64:)(?<!sha256:)[A-Za-z0-9+/]{40,}={0,2}")
@@ -48,9 +50,9 @@ def redact(text: str, *, guess: bool = True) -> str:
 
     guess: also hide long random words. Turn it off where such a word is more likely a key or a name.
     """
-    for form in _FORMS if _SIGN.search(text) else ():  # compiled at their first use: most commands need none
+    for form in _FORMS if _SIGN.search(text.lower()) else ():  # compiled at their first use
         text = re.sub(form, rf"\1{HIDDEN}", text)
-    if guess:
+    if guess and max(map(len, text.split()), default=0) >= _RANDOM_CHARS:
         text = _HALF_A_TOKEN.sub(HIDDEN, _RANDOM.sub(_unless_a_path, text))
     return text
 
@@ -58,6 +60,11 @@ def redact(text: str, *, guess: bool = True) -> str:
 def has_secret(text: str) -> bool:
     """Whether the text certainly contains a secret, and so must not be stored or sent as a name."""
     return redact(text, guess=False) != text
+
+
+def has_token(text: str) -> bool:
+    """Whether it contains an API token. Unlike `has_secret`, it is never true of a label or a key prefix."""
+    return re.search(_HOLDFAST_FORM, text) is not None
 
 
 def _unless_a_path(found: re.Match[str]) -> str:

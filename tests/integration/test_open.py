@@ -77,6 +77,10 @@ def test_a_token_in_the_wrong_place_reaches_no_file_and_no_answer(cluster):
             f"user grant admin {half}",
             f"token create admin --description {token}",
             f"node set 1 --label {token}=a --label b=https://me:{half[:12]}@host --weight 10001",
+            f"node set 1 --label b={token}",
+            f"node set 1 --zone {token}",
+            f"role create {token[:64]}",
+            f"namespace create {token[:64]}",
             f"get a -n {token}",
             "auth namespace default --audit-writes",
         )
@@ -89,7 +93,8 @@ def test_a_token_in_the_wrong_place_reaches_no_file_and_no_answer(cluster):
         )
     eventually(lambda: {"write", "refused"} <= {line["event"] for line in cluster.audit()}, "all is recorded")
 
-    kept = [answers, cluster.audit(), cluster.run("token list"), *map(whole_log, cluster.nodes.values())]
+    lists = [cluster.run(f"{noun} list") for noun in ("token", "node", "role", "namespace")]
+    kept = [answers, cluster.audit(), lists, *map(whole_log, cluster.nodes.values())]
     assert [text for text in map(str, kept) if half[:12] in text] == []
 
 

@@ -65,6 +65,9 @@ def test_a_random_word_is_hidden_only_by_guessing(word: str) -> None:
         f"base64:{LINE}",
         "unix:/var/lib/holdfast/data/admin.sock dns:///cache:7400 abfs://box@account/x",
         "ab" * 32,
+        "/var/lib/docker/volumes/holdfast_3f9c2a7b10d4e865_data/ca.crt",
+        "Bearer authentication has failed",
+        "cannot use postgresql://db:5432?sslmode=require or s3://arn:aws:s3:eu-west-1:123:accesspoint/a",
     ],
 )
 def test_other_text_stays(text: str) -> None:

@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
 from holdfast._shared.retry import Policy, may_pass
 from holdfast.errors import HoldfastError, Reason, error
@@ -44,6 +45,8 @@ CONFIRMED_WITHIN_S = 1.0
 _READS = frozenset(name for name in METHODS if name.startswith(("Get", "List", "Explain")))
 _REPEATABLE = _READS | {"JoinCluster"}
 """JoinCluster is idempotent: a node that joins again with the same incarnation gets the same answer."""
+_NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
+"""They store names, labels or prefixes that other users can list."""
 ELECTION_S = 2.0
 """How long a call waits for the placement group to elect a leader."""
 ATTEMPT_TIMEOUT_S = 2.0
@@ -76,6 +79,8 @@ class LeaderCalls:
 
         async def handle(message: Any, call: Call) -> Any:
             placement_convert.take_text(message)
+            if name in _NAMING and has_token(message.SerializeToString().decode("latin-1")):
+                raise error(Reason.INVALID, "the request contains an API token, which other users would see")
             try:
                 return await self.at_leader(name, act, message, call)
             except HoldfastError as refused:
