@@ -8,18 +8,22 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from holdfast._redaction import has_token
+
 from holdfast_cli.commands import CommandError
 
 _URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+_.-]+)://([^/]*)(.*)", re.DOTALL)
 _LOCAL: Final = ("file", "local")
 # There the text before an @ names an account or a container.
-_WITH_USER: Final = ("abfs", "abfss", "az", "ftp", "hdfs", "sftp", "smb", "ssh", "webhdfs")
+_WITH_USER: Final = ("abfs", "abfss", "az", "ftp", "hdfs", "oci", "sftp", "smb", "ssh", "webhdfs")
 # The one form with a secret that works: fsspec logs in with it.
 _LOGIN: Final = re.compile(r"^((?:s?ftp|smb|ssh|webhdfs)://[^/:@]+):[^/?#]*@(?=[^/@]+(/[^@]*)?\Z)")
-_PARAMETER: Final = re.compile(r"[?&;#].*=", re.DOTALL)
+_PARAMETER: Final = re.compile(r"[?&;#][^/]*=")
 _PASSWORD: Final = re.compile(r":.*@", re.DOTALL)
-# One letter before the colon is a drive of Windows.
-_MISSPELT: Final = re.compile(r"(?!file:/|[A-Za-z]:)[^/\\]*:|.*://|(s3a?|gc?s|az|abfss?);?//")
+# One letter before the colon is a drive of Windows, and two digits on each side are a time.
+_MISSPELT: Final = re.compile(
+    r"(?!file:/|[A-Za-z]:|[^:]*\d\d:\d\d(?!\d))[^/\\]*:|.*://|(s3a?|gc?s|az|abfss?);?//"
+)
 _EXAMPLE: Final = "s3://bucket/backups"
 
 
@@ -35,6 +39,8 @@ def _problem(place: str) -> str:
     url = _URL.fullmatch(place)
     if not place.strip():
         return f"give a folder or a URL such as {_EXAMPLE}"
+    if has_token(place):
+        return "the place contains an API token: save that in a file, and give --token-file FILE"
     if "::" in place:
         return f"the place is a chain of URLs (::): give that of the store alone, such as {_EXAMPLE}"
     if _PARAMETER.search(place) or (url and _has_credentials(*url.groups())):
@@ -51,7 +57,7 @@ def _has_credentials(scheme: str, authority: str, path: str) -> bool:
     if scheme in _LOCAL:
         return False
     is_user = "@" in authority and scheme not in _WITH_USER
-    is_no_port = re.search(r":\d*\D", authority)
+    is_no_port = re.search(r":\d*\D", authority) and not authority.startswith("arn:")  # an access point of S3
     return bool(is_user or is_no_port or "?" in authority + path or _PASSWORD.search(authority + path))
 
 

@@ -19,6 +19,8 @@ from holdfast_cli.commands import CommandError
         *((each, "credentials") for each in ("s3://KEY:A/SECRET@b/x", "s3://SECRET@b", "s3://KEY:SECRET/b")),
         *((each, "credentials") for each in ("s3://b/x?KEY=SECRET", "az://b?SECRET", "b/x?sig=SECRET")),
         *((each, "credentials") for each in ("sftp://ann:12/SECRET@host/x", "s3://b/x&KEY=SECRET")),
+        ("minio1:9000/b", "misspelt"),
+        (f"backups/holdfast_{'0' * 16}_{'5e' * 24}", "API token"),
         ("s3:///b", "no bucket"),
         ("file://var/backups", "three slashes"),
         ("memory://x", "would end"),
@@ -37,6 +39,8 @@ def test_a_doubtful_place_is_refused_and_not_repeated(place, cause):
     [
         "backups", "/var/10:30/a@b", "./s3:", "~/b", "C:\\backups", "C:/b", "file:///var/b", "file:/var/b",
         "s3://b/year=2026/a@b", "sftp://ann@host:22/b", "abfs://box@account.example.test/b", "hdfs:///b",
+        "backup-2026-12-26T08:30:00", "/mnt/R&D/env=prod", "oci://bucket@tenancy/b",
+        "s3://arn:aws:s3:eu-west-1:123456789012:accesspoint/name/b",
     ],
 )  # fmt: skip
 def test_usual_places_are_accepted(place):
