@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -25,6 +26,8 @@ from holdfast_cli.placement.client import PlacementClient
 
 PATIENCE_TIMEOUTS = 6
 """A step is repeated for this many times --timeout."""
+ELECTION_S = 3.0
+"""A failure that lasts longer is reported while the step is still repeated."""
 POLICY = replace(
     retry.PERSISTENT, disk_full_patience_ms=retry.DEFAULT.disk_full_patience_ms, pause_ms_max=500.0
 )
@@ -66,6 +69,7 @@ class BackupClient(PlacementClient):
     async def patiently(self, step: Callable[[int], Awaitable[T]]) -> T:
         """Repeats a step, which gets the number of its attempt, while its failure may pass."""
         attempts: retry.Attempts | None = None  # its time starts at the first failure
+        explain_at, patience_s = math.inf, PATIENCE_TIMEOUTS * self.timeout_s
         while True:
             try:
                 return await step(attempts.count if attempts else 0)
@@ -82,11 +86,15 @@ class BackupClient(PlacementClient):
             except HoldfastError as refusal:
                 problem = refusal
             now = time.monotonic()
-            deadline = now + PATIENCE_TIMEOUTS * self.timeout_s
-            attempts = attempts or retry.Attempts(POLICY, began=now, deadline=deadline, is_write=True)
+            if attempts is None:
+                attempts = retry.Attempts(POLICY, began=now, deadline=now + patience_s, is_write=True)
+                explain_at = now + min(self.timeout_s, ELECTION_S)
             decision = attempts.failed(problem, now, random.random())
             if isinstance(decision, retry.GiveUp):
                 raise attempts.error()
+            if now >= explain_at:
+                explain_at = math.inf
+                note(f"still trying, for {patience_s:g} s in all: {attempts.error().message}")
             await asyncio.sleep(decision.after_ms / 1000)
 
     async def repeatable(self, method: str, request: Any) -> Any:

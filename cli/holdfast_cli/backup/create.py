@@ -12,9 +12,10 @@ from collections.abc import Sequence
 
 import grpc
 import holdfast
+from holdfast._shared import retry
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.protocol import wire
-from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
 
@@ -73,15 +74,19 @@ class _Imaging:
         self._display = display
         self._images: list[Image] = []
         self._missing: list[Shard] = []
+        self._unread: Shard | None = None  # in the latest step
         self._known = first
 
     async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
         try:
             while await self._client.patiently(self._step):
                 pass
-        except NoQuorumError as problem:
+        except HoldfastError as problem:
+            if self._unread is None or not retry.may_pass(problem.reason):
+                raise
+            what = f"{_named(self._unread)} on nodes {_nodes(self._unread)} cannot be read"
             advice = "" if self._sources.salvage else "; --salvage saves what the remaining replicas have"
-            raise error(Reason.NO_QUORUM, problem.message + advice) from None
+            raise error(problem.reason, f"{what}: {problem.message}{advice}") from None
         catalog = self._known.catalog
         if self.flaws and not any(image.log_index for image in self._images):
             raise CommandError("nothing can be salvaged: no node that answers has data of these shards")
@@ -90,11 +95,12 @@ class _Imaging:
 
     async def _step(self, attempt: int) -> bool:
         """Takes one image. False: by a fresh catalog, none is missing."""
+        self._unread = None
         if attempt or not self._missing:
             self._adopt(await as_temporary(self._sources.catalog()))
         if not self._missing:
             return False
-        shard = self._missing.pop()
+        shard = self._unread = self._missing.pop()
         replica = self._sources.replica_of(shard)
         try:
             self._images.append(await self._image(shard, replica) if replica else self._no_image(shard))
@@ -132,8 +138,7 @@ class _Imaging:
         with self._folder.writer(shard.group) as writer:
             pass
         image = _described(shard, pb.ReadShardResponse(), writer)
-        nodes = ", ".join(str(replica.node) for replica in shard.replicas)
-        self.flaws[image] = f"{_named(shard)} is MISSING: none of nodes {nodes} could be read"
+        self.flaws[image] = f"{_named(shard)} is MISSING: none of nodes {_nodes(shard)} could be read"
         return image
 
     async def _image(self, shard: Shard, replica: Replica) -> Image:
@@ -164,6 +169,10 @@ def _described(shard: Shard, head: pb.ReadShardResponse, writer: ImageWriter) ->
         shard.namespace, shard.range.start, shard.range.end, shard.group, head.index, head.revision,
         head.stamp_ms, head.keys, writer.size, writer.digest.hexdigest(),
     )  # fmt: skip
+
+
+def _nodes(shard: Shard) -> str:
+    return ", ".join(str(replica.node) for replica in shard.replicas)
 
 
 def _named(shard: Shard) -> str:
