@@ -189,7 +189,10 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
 @click.option("-n", "--namespace", "only", multiple=True, help="Only this namespace. May be repeated.")
 @click.option("--as", "new_name", metavar="NAME", help="With one -n: restore it under this name.")
 @click.option("--other-cluster", is_flag=True, help="Accept a backup of a cluster with another name.")
-@click.option("--no-users", is_flag=True, help="Leave out users, roles and tokens. Rights stay as they are.")
+@click.option(
+    "--no-users", is_flag=True,
+    help="Leave out users, roles, tokens and revoked certificates. Rights stay as they are.",
+)  # fmt: skip
 @click.option(
     "--replace-users", is_flag=True,
     help="Restore users, roles and tokens in place of the cluster's, and turn rights on if it has them on.",

@@ -1,6 +1,7 @@
 """What a restore does with the users and the access settings of a backup.
 
-Invariant: keys that rights protected come into an open cluster, and users are left behind, only if asked.
+Invariant: keys that rights or revocations protected come into a cluster without them, and users are left
+behind, only if asked.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from holdfast.v1 import backup_pb2 as pb
 
 REPLACE_LEVEL: Final = 4
 """The feature level from which all nodes know EndRestoreRequest.replace_users."""
-_SETTINGS: Final = "namespace/"
+_SETTINGS, _REVOKED = "namespace/", "revoked/"
 
 
 def brings_users(
@@ -37,6 +38,8 @@ def brings_users(
     rows = (key for key in saved.access if not key.startswith(_SETTINGS))
     if saved.access_enabled and not present.access_enabled:
         problem = "the backup has rights on and this cluster has them off, so anyone could read its keys"
+    elif is_other and any(key.startswith(_REVOKED) and key not in present.access for key in saved.access):
+        problem = "the backup has revoked certificates that this cluster would let in"
     elif is_all and is_other and any(saved.access[key] != present.access.get(key) for key in rows):
         problem = "the backup has users, roles or tokens that this cluster lacks"
     else:

@@ -41,6 +41,15 @@ def test_users_stay_behind_only_if_asked_or_if_nothing_is_lost(known, asked, is_
         brings_users(SAVED, known, asked=asked, is_all=is_all)
 
 
+def test_revocations_stay_behind_only_if_asked():
+    """Also with one namespace: those certificates could read its keys."""
+    saved = pb.Catalog(incarnation=7, access={"revoked/ab": b"ab"})
+
+    with pytest.raises(HoldfastError, match="revoked certificates"):
+        brings_users(saved, cluster(access_enabled=False), asked=None, is_all=False)
+    assert not brings_users(saved, cluster(access={"revoked/ab": b"later"}), asked=None, is_all=False)
+
+
 def test_the_stricter_access_settings_count():
     """They follow a namespace to its new name."""
 
