@@ -233,13 +233,12 @@ class _Failures:
 
     def add(self, address: str, failure: grpc.aio.AioRpcError, why: str) -> None:
         """Notes a failed query. Raises HoldfastError if other endpoints would refuse it too."""
-        refusal = refusal_of(failure)
-        if refusal is not None:
+        if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+            self._old.append(address)
+        elif (refusal := refusal_of(failure)) is not None:
             if refusal.leader or not retry.may_pass(refusal.reason):
                 raise refusal from None
             self._refused = retry.more_telling(self._refused, refusal)
-        elif failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-            self._old.append(address)
         else:
             self.add_problem(f"{address} {why}")
 

@@ -54,8 +54,11 @@ def plan(options: Options) -> None:
         note("every group has a majority: there is nothing to recover")
         return
     _print_ranges(found)
+    empty = [each.source.namespace for each in found.ranges if not each.source.group]
+    namespaces = ", ".join(sorted(set(empty)))
     remarks = (
-        f"{count_text(found.shards_kept, 'shard')} with a majority will stay unchanged",
+        namespaces and f"ALL KEYS of {count_text(len(empty), 'range')} will be lost, in: {namespaces}",
+        found.shards_kept and f"{count_text(found.shards_kept, 'shard')} with a majority will stay unchanged",
         found.placement_lost and "the placement group has lost its majority",
         f"rights will be {'on' if found.access_enabled else 'OFF'}",
         f"users, roles and tokens will be those of version {found.access_version}, the newest that survived",
@@ -94,7 +97,8 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
         _print_ranges(done)
         note(
             "recovered: every range serves again. The new groups have one replica each, until the planner has"
-            " nodes for more.\nNext: `holdfast backup create`, then add nodes with `holdfast serve --join`"
+            " nodes for more.\nNext: `holdfast backup create`, then add nodes with `holdfast serve --join`."
+            " The remaining steps are in docs/operations/recovery.md"
         )
 
 

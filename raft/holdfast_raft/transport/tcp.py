@@ -319,7 +319,8 @@ class TcpTransport:
                 if peer < self._hello.node and not self.is_connected(peer)
             ]
             if not turn % ASK_FORMER_EVERY:
-                missing += [(address, 0) for address in self.former_peers.difference(self._peers.values())]
+                taken = {self._hello.peer_address, *self._peers.values()}
+                missing += [(address, 0) for address in self.former_peers - taken]
             asking = (duplicate_identity.ask_peer(self._rules, address, peer) for address, peer in missing)
             for (address, _), answer in zip(missing, await asyncio.gather(*asking), strict=True):
                 if answer is not None and answer.holder:

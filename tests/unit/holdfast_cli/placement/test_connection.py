@@ -36,6 +36,19 @@ def test_a_newer_endpoint_gets_an_unsupported_request():
         assert Console().run(*MERGE, f"{old},{new}").exit_code == 0
 
 
+def test_an_unsupported_query_counts_as_such_although_the_node_attaches_an_error():
+    """Nodes with a gRPC server of their own do that."""
+
+    class Old(ScriptedAdmin):
+        def answer(self, method, request, context):
+            context.set_trailing_metadata((("holdfast-error-bin", refusal().SerializeToString()),))
+            return super().answer(method, request, context)
+
+    with serving(Old()) as old, serving(ScriptedAdmin(ListPlans=pb.ListPlansResponse())) as new:
+        assert "upgrade the node" in Console().run("op", "list", "--endpoints", old).stderr
+        assert Console().run("op", "list", "--endpoints", f"{old},{new}").exit_code == 0
+
+
 def test_a_change_goes_to_the_first_reachable_endpoint():
     """Unreachable endpoints are skipped."""
     with serving(ScriptedAdmin()) as dead:

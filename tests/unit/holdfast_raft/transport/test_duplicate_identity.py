@@ -174,3 +174,24 @@ def test_an_unknown_node_that_has_met_this_directory_is_reported(monkeypatch, me
             await old.transport.close()
 
     uvloop.run(run())
+
+
+def test_a_node_at_the_address_of_a_lost_one_does_not_ask_itself(monkeypatch):
+    """It would refuse itself, and log that it was removed."""
+    monkeypatch.setattr("holdfast_raft.transport.tcp.ASK_SECONDS", 0.01)
+    asked = []
+
+    async def ask_peer(_rules, address, _peer):
+        asked.append(address)
+
+    monkeypatch.setattr("holdfast_raft.transport.duplicate_identity.ask_peer", ask_peer)
+
+    async def run():
+        new = Node(104, peer_address="cache-2:17400")
+        new.transport.former_peers = {"cache-2:17400", "cache-3:17400"}
+        new.transport.start()
+        await until(lambda: asked)
+        await new.transport.close()
+
+    uvloop.run(run())
+    assert set(asked) == {"cache-3:17400"}
