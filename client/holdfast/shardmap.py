@@ -10,8 +10,9 @@ the same units.
 from __future__ import annotations
 
 import itertools
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import NamedTuple
 
 from holdfast.keys import KeyRange, namespace_span, position
@@ -125,8 +126,11 @@ class ShardMap:
 
 def _laid_over(row: list[Shard], entry: Shard) -> list[Shard]:
     """The row with `entry` wherever it had an earlier group."""
-    laid: list[Shard] = []
-    for known in row:
+    (start, end), start_of = entry.range, attrgetter("range.start")
+    low = bisect_right(row, start, key=start_of) - 1
+    high = bisect_left(row, end, low, key=start_of) if end else len(row)
+    laid = row[:low]
+    for known in row[low:high]:
         shared = known.range.intersect(entry.range)
         if known.group >= entry.group or shared.is_empty():
             laid.append(known)
@@ -139,7 +143,7 @@ def _laid_over(row: list[Shard], entry: Shard) -> list[Shard]:
             laid.append(entry._replace(range=shared))
         if shared.end != known.range.end:
             laid.append(known._replace(range=KeyRange(shared.end, known.range.end)))
-    return laid
+    return laid + row[high:]
 
 
 def _check_row(namespace: str, row: list[Shard]) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Generic, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -57,35 +58,36 @@ H = TypeVar("H", bound=RoutableShard)
 class Routing(Generic[H]):
     """The shard map and the shards on this node.
 
-    Attributes:
-        map: the published map, corrected by what local logs have decided since.
+    What follows from them is computed at its next use, because a recovery replaces thousands one by one.
     """
 
     def __init__(self, shard_map: ShardMap, local: Iterable[H] = ()) -> None:
         self._published = shard_map
         # Entries from local replicas and Seals that no published map contains yet.
         self._ahead: dict[int, MapEntry] = {}
-        self.map = shard_map
+        # The map so far, and the entries that are still to be laid over it.
+        self._laid = shard_map
+        self._unlaid: list[MapEntry] = []
         self._local: dict[int, H] = {shard.entry.group: shard for shard in local}
-        # Local shards whose units agree with the map: only these receive requests.
-        self._serving: dict[int, H] = {}
-        # Namespaces whose only shard is here: they need no search.
-        self._sole: dict[str, H] = {}
-        # For each namespace: where its shards start, and which of them are served here.
-        self._rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
         # The last result of live_map, and the leaders at that time.
         self._live: tuple[list[int | None], ShardMap] | None = None
-        self._find_serving()
+
+    @cached_property
+    def map(self) -> ShardMap:
+        """The published map, corrected by what local logs have decided since."""
+        if self._unlaid:
+            self._laid, self._unlaid = self._laid.overlaid(self._unlaid), []
+        return self._laid
 
     def add(self, shard: H) -> None:
         """Starts to route to a local shard."""
         self._local[shard.entry.group] = shard
-        self._find_serving()
+        self._changed()
 
     def remove(self, group: int) -> None:
         """Stops routing to a local shard."""
         if self._local.pop(group, None) is not None:
-            self._find_serving()
+            self._changed()
 
     def replace_map(self, shard_map: ShardMap) -> None:
         """Applies a newer published map and ignores an older one. Entries learned here stay in effect."""
@@ -103,14 +105,14 @@ class Routing(Generic[H]):
 
         They serve before a published map contains them.
         """
-        learned = {entry.group: entry for entry in entries}
-        if not self._ahead.keys().isdisjoint(learned):
-            self._ahead |= learned
-            self._overlay()
-        elif newer := self._newer(learned.values()):  # a recovery brings hundreds, one by one
+        if newer := self._newer(entries):
+            is_known = not self._ahead.keys().isdisjoint(newer)
             self._ahead |= newer
-            self.map = self.map.overlaid(newer.values())
-            self._find_serving()
+            if is_known:  # with other addresses, perhaps
+                self._overlay()
+            else:
+                self._unlaid += newer.values()
+                self._changed()
 
     def _newer(self, entries: Iterable[MapEntry]) -> dict[int, MapEntry]:
         """Each split, merge or move gives a key's shard a higher group id, so the higher id is newer."""
@@ -124,8 +126,8 @@ class Routing(Generic[H]):
     def _overlay(self) -> None:
         """Overlays the published map with the learned entries that are newer, and forgets the others."""
         self._ahead = self._newer(self._ahead.values())
-        self.map = self._published.overlaid(self._ahead.values()) if self._ahead else self._published
-        self._find_serving()
+        self._laid, self._unlaid = self._published, list(self._ahead.values())
+        self._changed()
 
     def local_shards(self) -> list[H]:
         """The shards on this node, by group."""
@@ -233,25 +235,34 @@ class Routing(Generic[H]):
         message = f"this node does not serve the key; nodes {nodes} do"
         return error(Reason.WRONG_SHARD, message, shards=entries)
 
-    def _find_serving(self) -> None:
+    def _changed(self) -> None:
         self._live = None
-        self._serving = {
+        for derived in ("map", "_serving", "_rows", "_sole"):
+            vars(self).pop(derived, None)
+
+    @cached_property
+    def _serving(self) -> dict[int, H]:
+        """Local shards whose units agree with the map: only these receive requests."""
+        return {
             group: shard
             for group, shard in self._local.items()
             if (entry := self.map.group(group)) is None or entry.units == shard.entry.units
         }
-        counts: dict[str, list[MapEntry]] = {}
+
+    @cached_property
+    def _rows(self) -> dict[str, tuple[list[bytes], list[H | None]]]:
+        """For each namespace: where its shards start, and which of them are served here."""
+        rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
         for entry in self.map.shards:
-            counts.setdefault(entry.namespace, []).append(entry)
-        self._rows = {
-            name: ([entry.range.start for entry in row], [self._serving.get(entry.group) for entry in row])
-            for name, row in counts.items()
-        }
-        self._sole = {
-            name: self._serving[row[0].group]
-            for name, row in counts.items()
-            if len(row) == 1 and row[0].group in self._serving
-        }
+            starts, shards = rows.setdefault(entry.namespace, ([], []))
+            starts.append(entry.range.start)
+            shards.append(self._serving.get(entry.group))
+        return rows
+
+    @cached_property
+    def _sole(self) -> dict[str, H]:
+        """Namespaces whose only shard is here: they need no search."""
+        return {name: row[0] for name, (_, row) in self._rows.items() if len(row) == 1 and row[0] is not None}
 
     def __repr__(self) -> str:
         return f"<Routing epoch {self.map.epoch}, {len(self._local)} of {len(self.map.shards)} shards here>"

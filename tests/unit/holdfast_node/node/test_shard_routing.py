@@ -363,3 +363,23 @@ def test_the_live_map_is_rebuilt_only_after_a_change() -> None:
     assert [entry.leader for entry in found.live_map().shards if entry.group == LOW.group] == [0]
     found.replace_map(ShardMap(2, (LOW, HIGH)))
     assert found.live_map().epoch == 2
+
+
+def test_shards_that_are_replaced_one_by_one_cost_no_pass_over_the_map_each(monkeypatch) -> None:
+    """A recovery replaces thousands."""
+    bounds = [b"", *(bytes([number]) for number in range(1, 100)), b""]
+    old = [LOW._replace(range=KeyRange(*bounds[at : at + 2]), group=2 + at) for at in range(100)]
+    table = Routing(ShardMap(1, old), [RoutableShard(entry, 1) for entry in old])
+    looked_at: list[object] = []
+    for kind, name in ((KeyRange, "intersect"), (ShardMap, "group")):
+        method = getattr(kind, name)
+        monkeypatch.setattr(kind, name, lambda *given, m=method: looked_at.append(given) or m(*given))
+
+    for entry in old:
+        new = RoutableShard(entry._replace(group=1000 + entry.group), 1)
+        table.remove(entry.group)
+        table.add(new)
+        table.learn([new.entry])
+
+    assert [table.locate("default", entry.range.start) for entry in old] == table.local_shards()
+    assert len(looked_at) < 10 * len(old)
