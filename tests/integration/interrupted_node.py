@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import runpy
 
+from holdfast_node.placement.policies import planner
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.v1.recovery_pb2 import RecoveryStep
 
@@ -34,6 +35,7 @@ def _step_name(step):
 
 
 if __name__ == "__main__":
+    planner._POLICIES = ()  # or a shard could move before the test has paused them
     _wrap("take", _step_name)
     _wrap("_on_file_thread", lambda job: "SNAPSHOT" if job.__name__ == "finish" else "")
     _wrap("start_placement", lambda *_: "START")
