@@ -34,16 +34,20 @@ class PlannedFreezes:
         """Calls `done` once: with the state at `index`, or at the present index if that one has passed.
 
         If `index` is not applied by the deadline, the state is frozen as it is then. None: a snapshot has
-        replaced the state, which skipped the index.
+        replaced the state, which skipped the index; or the replica has stopped, and its state is not whole.
         """
         self._waiting[done] = index
         self._update()
 
         def reached(error: object) -> None:
-            if done in self._waiting:
+            if done in self._waiting and group.stopped:
+                self.skip()
+            elif done in self._waiting:
                 self._finish(done, index if error is None else group.applied_index)
 
-        if group.applied_index > index:
+        if group.stopped:
+            self.skip()
+        elif group.applied_index > index:
             self._finish(done, group.applied_index)
         else:
             group.wait_applied(index, deadline, reached)
@@ -55,7 +59,7 @@ class PlannedFreezes:
                 self._finish(done, index)
 
     def skip(self) -> None:
-        """The state is about to be replaced by a snapshot: its next index is not known."""
+        """Ends all waits without an image, as when a snapshot is about to replace the state."""
         for done in list(self._waiting):
             del self._waiting[done]
             done(None)

@@ -24,7 +24,7 @@ from holdfast_node.rpc.backup.catalog import CatalogCalls, formed_for, own_resto
 from holdfast_node.rpc.callbacks import caught_up, result_of
 from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.rights import authorize
-from holdfast_node.shard.errors import from_raft
+from holdfast_node.shard.errors import from_raft, stopped
 from holdfast_node.shard.shard import Shard
 
 LOAD_PERCENT_DEFAULT = 20
@@ -70,6 +70,8 @@ class BackupService:
             is_stale = request.or_stale and not shard.group.has_quorum()
             if not is_stale:
                 await caught_up(shard)
+            if shard.group.stopped:  # its state may be half applied, or emptied
+                raise stopped(shard.group)
             if closed := self._context.gate.closed(shard.entry.namespace, call.caller.name, for_backup=True):
                 raise closed
             try:

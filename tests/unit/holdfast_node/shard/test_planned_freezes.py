@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from holdfast_node.cache.encoding.snapshot import Image
+from holdfast_raft.errors import Stopped
 
 from tests.unit.holdfast_node.scripted import Replica1
 
@@ -63,3 +64,15 @@ def test_a_snapshot_from_the_leader_ends_the_wait_without_an_image() -> None:
     replica.shard.install(builder)
 
     assert taken == [None]
+
+
+def test_a_replica_that_has_stopped_gives_no_image() -> None:
+    """A removed one is being emptied, and would seem to differ from the others at its last index."""
+    replica = Replica1()
+    replica.put(b"a")
+    waiting = planned(replica, replica.group.applied_index + 1)
+    replica.group.stopped = "retired"
+    for _, _, reached in replica.group.waits:
+        reached(Stopped("retired"))
+
+    assert (waiting, planned(replica, 0)) == ([None], [None])
