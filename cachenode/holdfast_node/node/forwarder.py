@@ -111,7 +111,7 @@ class Forwarder(Channels):
             return await ask(refusal.leader, timeout_s=timeout_s)
 
     async def lives(self, address: str, timeout_s: float = HEALTH_TIMEOUT_S) -> bool:
-        """Whether the node at this address answers a health check.
+        """Whether the node at this address answers a health check, if only by a refusal.
 
         Callers check this before they send a change that must not be sent twice. A suspended process could
         apply the change much later.
@@ -119,7 +119,8 @@ class Forwarder(Channels):
         try:
             await self.call(address, HEALTH, b"", timeout_s)
         except grpc.aio.AioRpcError as failure:
-            return failure.code() not in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
+            is_silent = failure.code() in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
+            return not is_silent or refusal_of(failure) is not None
         return True
 
 

@@ -44,7 +44,6 @@ Send = Callable[[str, Step, float], Awaitable[pb.RecoverySurvey]]
 UNLINKED_S, LINKED_S = 3.0, 10.0
 """How long a node may take to answer the first question, without and with a link to this one."""
 STEP_S = 600.0
-_SILENT = (Reason.STOPPED, Reason.DEADLINE)
 
 
 class Surveyed(NamedTuple):
@@ -58,11 +57,20 @@ class Surveyed(NamedTuple):
 class Coordinator:
     """See the module docstring."""
 
-    def __init__(self, core: NodeCore, survivor: Survivor, directory: DataDirectory, send: Send) -> None:
+    def __init__(
+        self,
+        core: NodeCore,
+        survivor: Survivor,
+        directory: DataDirectory,
+        send: Send,
+        lives: Callable[[str], Awaitable[bool]],
+    ) -> None:
+        """lives: whether a process at an address answers at all, even by a refusal."""
         self._core = core
         self._survivor = survivor
         self._directory = directory
         self._send = send
+        self._lives = lives
         self._wall_ms = core.driver.clock.wall_ms
         self._lock = asyncio.Lock()
 
@@ -96,7 +104,7 @@ class Coordinator:
         try:
             survey = await self._send(address, Step(), timeout_s)
         except HoldfastError as problem:
-            if problem.reason in _SILENT or node in self._survivor.latest().lost:
+            if node in self._survivor.latest().lost or not await self._lives(address):
                 return None
             advice = "Upgrade it" if problem.field == "method" else "Use it as the endpoint, repair it"
             raise _refusal(
