@@ -12,6 +12,7 @@ from pathlib import Path
 
 import holdfast
 import pytest
+from holdfast_node.feature_levels import LEVEL_MAX
 
 from tests.integration.command_line import Holdfast
 from tests.integration.placement_calls import Placement
@@ -86,8 +87,11 @@ def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
         client.put("before", "the upgrade")
         token = client.token
     restart(one, today)  # the placement leader still runs the release
-    assert [node["program_level"] for node in command.json("cluster", "upgrade")["nodes"]][:2] == [3, 0]
-    assert "does not know level 3" in refusal()
+    assert [node["program_level"] for node in command.json("cluster", "upgrade")["nodes"]][:2] == [
+        LEVEL_MAX,
+        0,
+    ]
+    assert f"does not know level {LEVEL_MAX}" in refusal()
 
     for node in list(cluster.nodes.values())[1:]:
         restart(node, today)

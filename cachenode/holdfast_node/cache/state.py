@@ -443,9 +443,9 @@ class State:
 
         Its keys of [start, end) have `revision`, and it has no history. A repeated write is still recognised.
         """
-        part = State(self.policy)
-        part._sessions = self._sessions.shared_copy()
-        return part, restore.copy_steps(self._space, part._space, start, end, revision)
+        new = State(self.policy)
+        new._sessions = self._sessions.shared_copy()
+        return new, restore.copy_steps(self._space, new._space, start, end, revision)
 
     def free(self, count: int) -> bool:
         """Drops about `count` keys, events or records of a state that is no longer used. True: some are left.

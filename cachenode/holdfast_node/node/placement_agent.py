@@ -268,9 +268,9 @@ class PlacementAgent:
     ) -> None:
         replica = self._local_replicas.replicas.get(order.group)
         name = order.group, type(order)
-        if replica is None or not replica.is_leader or name in self._proposing:
+        if replica is None or not replica.is_leader or name in self._proposing or order.plan < self.plan_min:
             return
-        if replica.state.max_aborted_plan >= order.plan or order.plan < self.plan_min:
+        if replica.state.max_aborted_plan >= order.plan:
             return
         if isinstance(order, node_messages.SealOrder):
             if replica.state.sealed is not None:

@@ -3,7 +3,7 @@
 from itertools import pairwise
 
 import pytest
-from holdfast.token import ENTRIES_MAX, BadTokenError, Standing, Token, TokenEntry
+from holdfast.token import ENTRIES_MAX, BadTokenError, Standing, Token, TokenEntry, _joined
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -54,7 +54,8 @@ def test_appending_gives_the_same_as_splicing(merged):
 
     token = Token("c", merged)
 
-    assert (token, token._starts, token._ends) == (spliced, spliced._starts, spliced._ends)
+    assert _joined(list(token.entries)) == list(spliced.entries)  # an entry is raised without joining it
+    assert list(zip(token._starts, token._ends, strict=True)) == [entry[:2] for entry in token.entries]
 
 
 @given(st.lists(entries(), max_size=8), st.lists(entries(), max_size=8))
