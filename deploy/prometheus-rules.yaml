@@ -62,6 +62,13 @@ groups:
         annotations:
           summary: "The placement group of cluster {{ $labels.cluster }} has no majority: no replica is replaced, no right is revoked"
           action: "holdfast cluster health; start its nodes. If they are lost for good: holdfast recover plan."
+      - alert: HoldfastShardsShortOfReplicas
+        expr: max by (cluster) (holdfast_shards_short_of_replicas) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards of cluster {{ $labels.cluster }} have fewer replicas than their namespace asks for"
+          action: "holdfast plan explain; add nodes, or lower --replicas of the namespace."
       - alert: HoldfastShardTwoLeaders
         # unless: after a restart of Prometheus, the last samples of a node that is down count for 5 minutes.
         expr: sum by (cluster, shard) (holdfast_shard_leading unless on (cluster, instance) up{job="holdfast"} == 0) > 1

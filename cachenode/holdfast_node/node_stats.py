@@ -217,6 +217,15 @@ class NodeStats:
         """Whether it has received metadata and is connected to a majority of the placement group."""
         return self._core.epoch > 0 and 2 * self._placement_connected() > len(self._core.addresses.placement)
 
+    def _short_of_replicas(self) -> int:
+        core = self._core
+        members = {node.id for node in core.addresses.nodes()}
+        wanted = {name: space.replicas for name, space in core.namespaces.items()}
+        return sum(
+            sum(replica.node in members for replica in shard.replicas) < wanted.get(shard.namespace, 0)
+            for shard in core.routing.map.shards
+        )
+
     def _placement_connected(self) -> int:
         core = self._core
         return sum(node == core.node or self._peers.is_connected(node) for node in core.addresses.placement)
@@ -266,6 +275,7 @@ class NodeStats:
             "placement_quorum": float(self._placement_has_quorum()),
             "placement_replicas": len(self._core.addresses.placement),
             "placement_replicas_connected": self._placement_connected(),
+            "shards_short_of_replicas": self._short_of_replicas(),
             "replicas_stopped": sum(bool(group.stopped) for group in self._driver.groups.values()),
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),

@@ -290,7 +290,9 @@ def test_a_cluster_from_before_rights_continues_after_a_restart_halfway(tmp_path
         (one.config.parent / "die-after").write_text("CLOSE")
         apply(cluster, one, plan["plan"], "2,3", UNKNOWN)
         assert (one.reap(), (one.config.parent / "data/access.table").exists()) == (9, True)
+        (one.config.parent / "data/committed").unlink()  # so the key is only in the uncommitted log
         one.start()
         apply(cluster, one, plan_at(cluster, one)["plan"], "2,3")
         with holdfast.connect_blocking(one.address, timeout_s=30) as client:
             assert client.get("k").value == b"v"
+        assert "holdfast_shards_short_of_replicas 1.0" in one.ask("/metrics")[1]

@@ -248,3 +248,12 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastAuditFailing", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastRightsTurnedOff", alertstate="firing", severity="critical", cluster="blue"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastInsecure", alertstate="firing", severity="warning", cluster="blue", instance="n4"}', value: 1}
+  - name: a recovered cluster that got no new nodes
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_shards_short_of_replicas{cluster="blue", instance="n1"}', values: "4x40"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", severity="warning"}
+        eval_time: 35m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastShardsShortOfReplicas", alertstate="firing", severity="warning", cluster="blue"}', value: 1}

@@ -131,6 +131,12 @@ METRICS: tuple[Described, ...] = (
         (),
         "Those of them that are on this node or on a connected one.",
     ),
+    Described(
+        "holdfast_shards_short_of_replicas",
+        "gauge",
+        (),
+        "Shards of the cluster that have fewer replicas on its members than their namespace asks for.",
+    ),
     Described("holdfast_wal_sync_seconds", "histogram", (), "Duration of WAL syncs."),
     Described(
         "holdfast_wal_disk_full",
