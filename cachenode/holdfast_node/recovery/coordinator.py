@@ -30,7 +30,7 @@ from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.controller import metadata_of
 from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.recovery.new_cluster import active_level, new_cluster, newest_rights
-from holdfast_node.recovery.outcome import Outcome, decide, given_up, known_by
+from holdfast_node.recovery.outcome import Outcome, Surveys, decide, given_up, known_by
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.v1 import recovery_pb2 as pb
 
@@ -78,21 +78,14 @@ class Coordinator:
         """Asks every node that any answering node knows. Changes nothing. Raises HoldfastError."""
         me = self._core.node
         answers, asked = {me: self._survivor.survey()}, {me}
-        addresses = {
-            **answers[me].strangers,
-            **known_by(answers).addresses(),
-            **self._core.addresses.peers_of(me),
-        }
+        addresses = _named_nodes(answers) | self._core.addresses.peers_of(me)
         while unasked := sorted(addresses.keys() - asked):
             found = await _all(self._first_answer(node, addresses[node]) for node in unasked)
             answers |= {
                 node: survey for node, survey in zip(unasked, found, strict=True) if survey is not None
             }
             asked.update(unasked)
-            addresses = known_by(answers).addresses() | addresses
-            addresses = {
-                n: at for survey in answers.values() for n, at in survey.strangers.items()
-            } | addresses
+            addresses = _named_nodes(answers) | addresses
         # Again, because the nodes that do not answer have taken seconds, which would count as lost time.
         surveyed = await self._survey(Step(), answers.keys(), addresses)
         _check(surveyed.outcome, me)
@@ -129,15 +122,10 @@ class Coordinator:
             if not outcome.unfinished and plan and self._survivor.latest().plan == plan:
                 return None
             _check_plan(outcome, plan, set(off))
-            seen = (
-                n for s in outcome.surveys.values() for n in (s.cluster_incarnation, s.attempt.incarnation)
-            )
             peers = self._core.addresses.peer_addresses()
             attempt = pb.RecoveryAttempt(
                 plan=plan,
-                incarnation=(max(1000 * self._wall_ms(), *seen) | NODE_ID_MAX)
-                + 1
-                + self._core.node,  # unique
+                incarnation=self._next_incarnation(outcome),
                 lost=sorted(outcome.lost | given_up(outcome.surveys)),
                 lost_addresses=[peers[node] for node in sorted(outcome.lost) if node in peers],
             )
@@ -150,6 +138,11 @@ class Coordinator:
                     " Remove the cause, and run `holdfast recover plan` to continue"
                 )
                 raise error(Reason.STOPPED, message, outcome=CallOutcome.UNKNOWN) from None
+
+    def _next_incarnation(self, outcome: Outcome) -> int:
+        """The time in microseconds, or above all earlier ones. Its low bits are this node's id."""
+        seen = (max(each.cluster_incarnation, each.attempt.incarnation) for each in outcome.surveys.values())
+        return (max(1000 * self._wall_ms(), *seen) | NODE_ID_MAX) + 1 + self._core.node
 
     async def _carry_out(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
         me, nodes, addresses = self._core.node, first.outcome.surveys.keys(), first.addresses
@@ -200,6 +193,12 @@ class Coordinator:
         if node == self._core.node:
             return await _named(node, self._survivor.take(step))
         return await _named(node, self._send(addresses[node], step, STEP_S if step.kind else LINKED_S))
+
+
+def _named_nodes(answers: Surveys) -> dict[int, str]:
+    """The addresses of the members, and of the nodes that may have joined since."""
+    strangers = {node: address for each in answers.values() for node, address in each.strangers.items()}
+    return strangers | known_by(answers).addresses()
 
 
 def _check(outcome: Outcome, me: int) -> None:
