@@ -18,7 +18,7 @@ class Facts:
     def node_figures(self) -> Mapping[str, float]:
         zeros = ["wal_disk_full", "feature_level", "insecure"]
         zeros += ["backup_timestamp_seconds", "backup_partial_timestamp_seconds"]
-        zeros += ["replicas_stopped", "memory_limit_bytes", "memory_used_bytes"]
+        zeros += ["replicas_stopped", "shards_short_of_replicas", "memory_limit_bytes", "memory_used_bytes"]
         zeros += ["tls_expiry_timestamp_seconds", "tls_reload_failed"]
         zeros += ["auth_enabled", "auth_stale", "audit_failing", "audit_dropped_records"]
         zeros += ["other_cluster_nodes"]
