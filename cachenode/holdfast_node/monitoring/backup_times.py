@@ -1,4 +1,4 @@
-"""When the latest backups have finished, as `holdfast backup create` has told this node.
+"""The end times of the latest backups, which `holdfast backup create` reports to this node.
 
 The command tells each node itself, so this works while the placement group has no majority. A node that was
 down or has joined since knows less than the others: alerts take the greatest time in the cluster.
@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 
 class BackupTimes:
-    """whole, partial: of the cluster, and of some namespaces; in Unix time by this node's clock, 0: never."""
+    """Unix times by the local clock; 0: never. whole: of all namespaces. partial: of only some."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory

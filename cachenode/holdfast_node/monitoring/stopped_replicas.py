@@ -27,7 +27,7 @@ MARK: Final = "restarted"
 AGAIN_S: Final = 3600.0
 CHECK_S: Final = 1.0
 FIRST_CHECKS, FURTHER_CHECKS = 2, 5
-"""The first member ends after so many checks in a row have found it safe. Each further one waits longer."""
+"""The first member ends after this many checks in a row have found it safe. Each further one waits longer."""
 
 
 class StoppedReplicas:

@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 RELOAD_S = 0.5
 WARN_S = 14 * 24 * 3600
-"""Health warns so long before the certificate expires, or in the last quarter of a short life."""
+"""Health warns this long before the certificate expires, or in the last quarter of a short life."""
 REFUSAL_LOG_S = 60
 """Each cause of refused handshakes is logged once in this time."""
 _UNREADABLE = "is not encoded in DER, or a resumed session has outlived it: connect again, or get another one"
@@ -209,7 +209,7 @@ class NodeCertificates:
     def read(self, chain: Chain) -> Certificate:
         """Call this right after the handshake, and keep the result while the connection is open.
 
-        A session of TLS 1.2 can be resumed for so long, and then has no CAs. It gets the same result.
+        A session of TLS 1.2 can be resumed for this long, and then has no CAs. It gets the same result.
         """
         digest = hashlib.sha256(b"".join(chain.encoded[:1])).digest()
         found = _read(self._loaded.trust, chain) or self._in_use.get(digest)

@@ -33,7 +33,7 @@ RETRY_S = 5.0
 """Until a group without a result, or with a difference, is compared again. Also between searches for work."""
 READINGS_APART_S = 0.1
 READINGS_AHEAD = 3
-"""The index is the one expected after so many times the distance of the readings."""
+"""The index is the one expected after this many times the distance of the readings."""
 BATCH_GROUPS = 32
 BATCH_BYTES = 8 << 20
 """The states of a batch stay frozen until they are read. A larger shard is a batch of its own."""
