@@ -83,6 +83,10 @@ class BlockingClient(Adapter[Client]):
         self._finalizer = weakref.finalize(self, thread.stop_soon)
         self._finalizer.atexit = False
 
+    def _in_this_process(self) -> BlockingClient:
+        """The client whose `_thread` and `_client` this process may use."""
+        return self
+
     get = _single(Client.get)
     put = _single(Client.put)
     get_many = blocking(Client.get_many)

@@ -7,9 +7,10 @@ Each class has a blocking form, and all work on the fakes of `holdfast.testing`.
 docs/guide/locks.md.
 """
 
-from holdfast.patterns._blocking import BlockingCached, BlockingLock, BlockingRateLimit, BlockingSemaphore
-from holdfast.patterns._cached import Cached, Fetched
-from holdfast.patterns._decorator import cached
+from holdfast.patterns._blocking import BlockingLock, BlockingRateLimit, BlockingSemaphore
+from holdfast.patterns._cache.blocking import BlockingCached
+from holdfast.patterns._cache.cached import Cached, Fetched
+from holdfast.patterns._cache.decorator import cached
 from holdfast.patterns._errors import (
     BadValueError,
     CircuitOpenError,
@@ -24,7 +25,7 @@ from holdfast.patterns._errors import (
 )
 from holdfast.patterns._leases import Lease, Lock, Semaphore
 from holdfast.patterns._rate_limit import Decision, RateLimit
-from holdfast.patterns._values import BYTES, JSON, TEXT, Serializer
+from holdfast.patterns._values.serializers import BYTES, JSON, TEXT, Serializer
 
 __all__ = [
     "BYTES",

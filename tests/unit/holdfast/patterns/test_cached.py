@@ -24,11 +24,11 @@ from holdfast.patterns import (
     LoadError,
     LoadTimeoutError,
     StoreError,
-    _cached,
     _leases,
-    _loads,
     cached,
 )  # fmt: skip
+from holdfast.patterns._cache import cached as _cached
+from holdfast.patterns._cache import loads as _loads
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
 
 

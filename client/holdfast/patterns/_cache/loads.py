@@ -20,9 +20,9 @@ from typing import Final, NamedTuple
 from holdfast._shared.cached_values import LOADING
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, ConditionFailedError, HoldfastError, Reason
+from holdfast.patterns._cache.source import Source
 from holdfast.patterns._errors import LoadError, LoadTimeoutError
 from holdfast.patterns._leases import pauses, renew
-from holdfast.patterns._source import Source
 from holdfast.types import Level, Reading
 
 log = logging.getLogger("holdfast.patterns")

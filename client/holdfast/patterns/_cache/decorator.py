@@ -3,31 +3,22 @@
 from __future__ import annotations
 
 import functools
-import hashlib
 import inspect
-import json
 import sys
-from collections import OrderedDict
 from collections.abc import Callable
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
 from pathlib import Path
-from typing import Any, Final, ParamSpec, Protocol, TypeVar, Unpack, cast
-from uuid import UUID
-from zoneinfo import ZoneInfo
+from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast
 
-from holdfast._shared.protocol.argument_types import invalid, wrong_type
+from holdfast._shared.protocol.argument_types import invalid
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.patterns._arguments import Key, Seconds, full_key, name_of
-from holdfast.patterns._blocking import BlockingCached
-from holdfast.patterns._cached import Cached, Options
+from holdfast.patterns._cache.blocking import BlockingCached
+from holdfast.patterns._cache.cached import Cached, Options
+from holdfast.patterns._values import arguments
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
-
-READABLE_MAX: Final = 200  # longer arguments are hashed
 
 
 class CachedFunction(Protocol[P, R_co]):
@@ -77,8 +68,7 @@ def cached(  # noqa: C901 - small closures
             bound.apply_defaults()
             if key is not None:
                 return key(*bound.args, **bound.kwargs)
-            text = ",".join(map(_text, bound.arguments.values()))
-            return text if len(text) <= READABLE_MAX else hashlib.sha256(text.encode()).hexdigest()
+            return arguments.key_of(bound.arguments.values())
 
         def fetch(args: Any, kwargs: Any) -> Any:
             known, (args, kwargs) = key_of(args, kwargs), _copied((args, kwargs))
@@ -133,22 +123,3 @@ def _copied(value: Any) -> Any:
     if type(value) is dict:
         return {name: _copied(item) for name, item in value.items()}
     return type(value)(map(_copied, value)) if type(value) in (list, tuple, set) else value
-
-
-def _text(value: object) -> str:
-    """An argument as text: the same in every process, and different for different values."""
-    kind = type(value).__qualname__
-    if isinstance(value, Enum):
-        return f"{kind}({_text(value.value)})"
-    if value is None or isinstance(value, str | int | float):
-        return json.dumps(value)
-    if isinstance(value, bytes | UUID | Decimal | date | time | timedelta):
-        zone = getattr(value, "tzinfo", None)  # zones with the same offset today differ in summer
-        return f"{kind}({value!s}{f' {zone.key}' if isinstance(zone, ZoneInfo) else ''})"
-    if isinstance(value, list | tuple | OrderedDict):
-        ordered = value.items() if isinstance(value, OrderedDict) else value
-        return f"{'' if kind in {'list', 'tuple'} else kind}[{','.join(map(_text, ordered))}]"
-    if isinstance(value, dict | set | frozenset):
-        items = value.items() if isinstance(value, dict) else value
-        return f"{kind}({','.join(sorted(map(_text, items)))})"
-    raise wrong_type("key", "arguments that name a value, or `@cached(key=...)`", value)

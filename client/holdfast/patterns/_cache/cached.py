@@ -30,10 +30,10 @@ from holdfast.patterns._arguments import (
     listed,
     name_of,
 )
+from holdfast.patterns._cache.loads import CLAIM_MS, Filled, Loads, is_outage
+from holdfast.patterns._cache.source import Source
 from holdfast.patterns._errors import CircuitOpenError, InvalidationError, LoadError, StoreError, noted_on
-from holdfast.patterns._loads import CLAIM_MS, Filled, Loads, is_outage
-from holdfast.patterns._source import Source
-from holdfast.patterns._values import JSON, Serializer, stored, value_of
+from holdfast.patterns._values.serializers import JSON, Serializer, stored, value_of
 from holdfast.types import Reading
 
 K = TypeVar("K", bound=Key)

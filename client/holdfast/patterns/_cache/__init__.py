@@ -1,0 +1,1 @@
+"""A cache in front of a database. See docs/design/caching.md."""
