@@ -1,46 +1,84 @@
 """Finds the open database transactions of the current caller. Everything here runs in the caller's context.
 
-Times are those of `elapsed_ms`. `arguments` are those of the cached function; one may be a session.
+Times are those of `elapsed_ms`. `arguments` are the cached function and then its arguments.
+SQLAlchemy and Django are followed by hooks. Connections of plain drivers are searched for, and asked.
 """
 
 from __future__ import annotations
 
 import contextlib
-import math
+import importlib
+import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from types import ModuleType
 
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.patterns._transactions import records, search
+from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log
 
-class View:
-    """The transactions through which a caller reads. The attributes are current whenever they are read.
+__all__ = ["View", "end_thread", "invalidated", "leave", "observe", "repeat_at_commit", "view"]
 
-    Attributes:
-        since_ms: what it reads has every commit that ended before this time. Infinite without a transaction.
-        has_written: it may read rows that are not committed.
-        is_in_arguments: an argument is or holds a session or a connection, open or not.
-    """
-
-    since_ms = math.inf
-    has_written = False
-    is_in_arguments = False
+# A module of a library, and the module here that follows it.
+_FOLLOWERS = {"sqlalchemy": "sqlalchemy_core", "sqlalchemy.orm": "sqlalchemy_orm", "django.db": "django_db"}
+_unobserved = tuple(_FOLLOWERS)
+_installed: dict[str, ModuleType] = {}
+_installing = threading.RLock()
 
 
 def observe() -> None:
     """Starts to follow the database libraries that the program has imported. Cheap when repeated."""
+    for library in _unobserved:
+        if library in sys.modules:
+            _install(library)
+
+
+def _install(library: str) -> None:
+    global _unobserved  # noqa: PLW0603 - the hooks are those of the process
+    with _installing:
+        if library not in _unobserved:
+            return
+        try:
+            follower = importlib.import_module(f"{__name__}.{_FOLLOWERS[library]}")
+            follower.install()
+            _installed[library] = follower
+        except Exception:  # noqa: BLE001 - logged
+            log.exception(
+                "The transactions of %s cannot be followed; is it older than SQLAlchemy 2.0 or Django 4.2? "
+                "Do not call cached functions in its transactions, and invalidate after the commit.",
+                library,
+            )
+        _unobserved = tuple(each for each in _unobserved if each != library)
+
+
+def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
+    """The readers that the function can reach, and whether an argument holds one."""
+    arguments, given = tuple(arguments), None
+    readers: list[Reader] = []
+    # Another thread may change an object meanwhile, and classes can be odd. The hooks work without a search.
+    with contextlib.suppress(Exception):
+        given = search.in_arguments(arguments[1:])
+    with contextlib.suppress(Exception):
+        readers.extend(search.in_reach(arguments))
+    return [*(given or ()), *readers], given is not None
 
 
 @contextlib.contextmanager
 def view(arguments: Iterable[object] = ()) -> Iterator[View]:
     """The transactions that are open now, and those that the block uses, also in its tasks and threads."""
-    del arguments
-    yield View()
-
-
-def leave() -> None:
-    """Makes the current context forget its transactions: it is a copy, for work in the background."""
+    readers, is_in_arguments = _search(arguments)
+    with records.viewing(readers) as seen:
+        seen.is_in_arguments = is_in_arguments
+        yield seen
 
 
 def end_thread() -> None:
     """Closes the connections that are bound to this thread, which is about to end."""
+    for library in _installed.keys() & {"sqlalchemy.orm", "django.db"}:
+        try:
+            _installed[library].end_thread()
+        except Exception:  # noqa: BLE001 - logged
+            log.exception("The connections of %s could not be closed after a load", library)
 
 
 def repeat_at_commit(
@@ -53,10 +91,20 @@ def repeat_at_commit(
     What it returns is awaited where the commit is; its work has begun, so it may also be dropped.
     covers: whether it invalidates a key, for `invalidated`.
     """
-    del covers, invalidate, arguments
+    if _installed:
+        found = [each for each in _search(arguments)[0] if isinstance(each, Record)]
+        records.remember(Invalidation(covers, invalidate, elapsed_ms()), found)
 
 
 def invalidated(key: bytes, arguments: Iterable[object] = ()) -> bool:
     """Whether an open transaction of the caller will invalidate the key. Called for every hit."""
-    del key, arguments
+    for record in records.used.get():
+        if record.invalidations and record.covers(key):
+            return True
+    if not records.invalidating:
+        return False
+    # A session among the arguments may have invalidated it in another context.
+    with contextlib.suppress(Exception):  # as in `_search`
+        given = search.in_arguments(tuple(arguments)[1:]) or ()
+        return any(isinstance(each, Record) and each.covers(key) for each in given)
     return False

@@ -1,0 +1,132 @@
+"""Follows the transactions of all Django connections.
+
+It wraps public methods of their classes. Django's own hooks fall short: `execute_wrapper` does not reach
+connections that other threads have opened, and `on_commit` is refused with autocommit off, is dropped with a
+savepoint, and is counted by users' tests.
+"""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from django.conf import settings
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
+
+from holdfast.patterns._transactions import search
+from holdfast.patterns._transactions.records import Transaction, use
+from holdfast.patterns._transactions.statements import Kind, kind_of
+
+_open: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
+
+
+def install() -> None:
+    _wrap(BaseDatabaseWrapper, "commit", _commit)
+    _wrap(BaseDatabaseWrapper, "rollback", _rollback)
+    _wrap(BaseDatabaseWrapper, "close", _close)
+    _wrap(BaseDatabaseWrapper, "set_autocommit", _set_autocommit)
+    for name in ("execute", "executemany", "callproc"):
+        _wrap(CursorWrapper, name, _execute)
+    search.recognize("django.BaseDatabaseWrapper", _readers)
+    search.recognize("django.CursorWrapper", lambda cursor: _readers(cursor.db))
+
+
+def end_thread() -> None:
+    if settings.configured:
+        connections.close_all()
+
+
+def _wrap(owner: type, name: str, around: Callable[..., Any]) -> None:
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return around(method, *args, **kwargs)
+
+    setattr(owner, name, wrapper)
+
+
+def _is_manual(db: Any) -> bool:
+    """Whether autocommit is off, as it is in `atomic`."""
+    return db.connection is not None and not db.autocommit
+
+
+def _transaction_of(db: Any) -> Transaction | None:
+    transaction = _open.get(db)
+    if transaction is None and _is_manual(db):
+        transaction = _open[db] = Transaction(db, is_new=False)
+    return transaction
+
+
+def _readers(db: Any) -> tuple[Transaction, ...]:
+    transaction = _transaction_of(db)
+    return (transaction,) if transaction else ()
+
+
+def _begin(db: Any) -> None:
+    if db not in _open:
+        _open[db] = Transaction(db, is_new=True)
+    use(_open[db])
+
+
+def _end(db: Any, *, may_be_committed: bool, is_committed: bool = False) -> None:
+    if transaction := _open.pop(db, None):
+        if may_be_committed:
+            transaction.repeat_invalidations()
+        transaction.end(is_committed=is_committed)
+    if _is_manual(db) and not db.closed_in_transaction:
+        _begin(db)
+
+
+def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any) -> Any:
+    db, kind = cursor.db, kind_of(args[0] if args else kwargs.get("sql"))
+    if transaction := _transaction_of(db):
+        transaction.will_run(kind)
+    result = method(cursor, *args, **kwargs)
+    if kind is Kind.BEGIN and transaction is None:
+        _begin(db)
+        if db.vendor != "sqlite":  # there, `atomic` sends it, and it takes no snapshot
+            _open[db].will_run(kind)
+    elif kind in (Kind.COMMIT, Kind.ROLLBACK):
+        _end(db, may_be_committed=kind is Kind.COMMIT)
+    return result
+
+
+def _commit(method: Callable[..., None], db: Any) -> None:
+    transaction = _transaction_of(db)
+    if transaction is None or db.in_atomic_block:  # there, Django refuses
+        method(db)
+        return
+    use(transaction)
+    try:
+        method(db)
+    except BaseException:
+        # It may have taken effect, or the transaction may go on. Django's next call tells.
+        transaction.repeat_invalidations()
+        raise
+    _end(db, may_be_committed=True, is_committed=True)
+
+
+def _rollback(method: Callable[..., None], db: Any) -> None:
+    method(db)
+    _end(db, may_be_committed=False)
+
+
+def _close(method: Callable[..., None], db: Any) -> None:
+    try:
+        method(db)
+    finally:
+        if db.connection is None or db.closed_in_transaction:
+            _end(db, may_be_committed=False)
+
+
+def _set_autocommit(method: Callable[..., None], db: Any, *args: Any, **kwargs: Any) -> None:
+    method(db, *args, **kwargs)
+    if db.autocommit:
+        _end(db, may_be_committed=True)  # SQLite and MySQL commit here
+    else:
+        _begin(db)

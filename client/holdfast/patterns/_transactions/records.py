@@ -1,0 +1,239 @@
+"""What is known of each transaction, and which ones the current caller uses.
+
+- The context variables hold tuples. A task inherits those of its parent, and must not change them.
+- No record in a context keeps a session or a connection alive.
+- The modules of the database libraries create and end the records.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import math
+import weakref
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Protocol
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.patterns._transactions.statements import Kind
+
+INVALIDATIONS_MAX = 100_000  # of one transaction; further ones are not repeated
+COMPARED_MAX = 100  # a transaction with more invalidations bypasses the cache for all keys
+RECENT_MAX = 100  # invalidations that a caller keeps for transactions that it turns out to use
+
+log = logging.getLogger("holdfast.patterns")
+invalidating: set[weakref.ref[Record]] = set()  # the records of the process that have invalidations
+
+
+@functools.cache
+def warn_once(message: str) -> None:
+    log.warning(message)
+
+
+@dataclass(frozen=True, eq=False)
+class Invalidation:
+    """One call of `invalidate`, to be repeated after the commit."""
+
+    covers: Callable[[bytes], bool]
+    repeat: Callable[[], Awaitable[None] | None]
+    at_ms: float
+
+
+class Reader(Protocol):
+    """Something through which rows are read. `View` explains the attributes."""
+
+    @property
+    def since_ms(self) -> float: ...
+
+    @property
+    def has_written(self) -> bool: ...
+
+
+class Record:
+    """What a connection or a session has to invalidate when it commits.
+
+    Attributes:
+        began_ms: when its transaction began. Minus infinity if that was before the library was observed.
+        related: records that are used whenever this one is: a session and its connections.
+    """
+
+    def __init__(self, began_ms: float) -> None:
+        self.began_ms = began_ms
+        self.related: tuple[Record, ...] = ()
+        self.invalidations: dict[Invalidation, None] = {}  # an ordered set
+
+    @property
+    def is_open(self) -> bool:
+        raise NotImplementedError
+
+    @property
+    def since_ms(self) -> float:
+        raise NotImplementedError
+
+    @property
+    def has_written(self) -> bool:
+        raise NotImplementedError
+
+    @property
+    def matters(self) -> bool:
+        """Whether callers still have to know of it."""
+        return self.is_open
+
+    def add(self, invalidation: Invalidation) -> None:
+        if len(self.invalidations) < INVALIDATIONS_MAX:
+            self.invalidations[invalidation] = None
+            invalidating.add(weakref.ref(self, invalidating.discard))
+        else:
+            warn_once(
+                f"A database transaction has more than {INVALIDATIONS_MAX} invalidations. Further ones are "
+                "not repeated at its commit. Commit more often, or invalidate after the commit."
+            )
+
+    def covers(self, key: bytes) -> bool:
+        if len(self.invalidations) > COMPARED_MAX:
+            return self.is_open
+        return self.is_open and any(each.covers(key) for each in list(self.invalidations))
+
+    def drop_invalidations(self) -> None:
+        self.invalidations = {}
+        invalidating.discard(weakref.ref(self))
+
+    def repeat_invalidations(self) -> list[Awaitable[None]]:
+        """Returns those that are still under way."""
+        under_way = []
+        for invalidation in list(self.invalidations):
+            try:
+                under_way.append(invalidation.repeat())
+            except Exception:
+                log.exception("An invalidation could not be repeated after the commit")
+        return [each for each in under_way if each is not None]
+
+
+class Transaction(Record):
+    """One transaction of a connection. Views still read it after its end."""
+
+    def __init__(self, connection: object, *, is_new: bool) -> None:
+        super().__init__(elapsed_ms() if is_new else -math.inf)
+        self._connection: weakref.ref[object] | None = weakref.ref(connection)
+        self._since_ms = math.inf if is_new else -math.inf
+        self._has_written = not is_new
+        self._has_undone = False
+
+    @property
+    def is_open(self) -> bool:
+        connection = self._connection
+        return connection is not None and connection() is not None
+
+    @property
+    def since_ms(self) -> float:
+        return self._since_ms
+
+    @property
+    def has_written(self) -> bool:
+        return self._has_written
+
+    def will_run(self, kind: Kind) -> None:
+        """Called before each statement, so before the database takes its snapshot."""
+        use(self)
+        if kind is Kind.SAVEPOINT:
+            return
+        if self._since_ms == math.inf:
+            self._since_ms = elapsed_ms()
+        if kind is Kind.WRITE:
+            self._has_written = True
+        elif kind in (Kind.UNDO, Kind.ROLLBACK) and self._has_written:
+            self._has_undone = True
+
+    def end(self, *, is_committed: bool = False) -> None:
+        self._connection = None
+        self.drop_invalidations()
+        if is_committed and not self._has_undone:
+            self._has_written = False
+
+
+class View:
+    """The transactions through which a caller reads. The attributes are current whenever they are read.
+
+    Attributes:
+        since_ms: what it reads has every commit that ended before this time. Infinite without a transaction.
+        has_written: it may read rows that are not committed.
+        is_in_arguments: an argument is or holds a session or a connection, open or not.
+    """
+
+    def __init__(self) -> None:
+        self.is_in_arguments = False
+        self.is_running = True
+        self._readers: dict[Reader, None] = {}
+        # As the readers were when they were added: a session forgets both when it closes.
+        self._since_ms = math.inf
+        self._has_written = False
+
+    def add(self, reader: Reader) -> None:
+        if self.is_running and reader not in self._readers:
+            self._readers[reader] = None
+            self._since_ms = min(self._since_ms, reader.since_ms)
+            self._has_written |= reader.has_written
+
+    @property
+    def since_ms(self) -> float:
+        return min([self._since_ms, *(each.since_ms for each in list(self._readers))])
+
+    @property
+    def has_written(self) -> bool:
+        return self._has_written or any(each.has_written for each in list(self._readers))
+
+
+used: ContextVar[tuple[Record, ...]] = ContextVar("holdfast_transactions", default=())
+_views: ContextVar[tuple[View, ...]] = ContextVar("holdfast_views", default=())
+_recent: ContextVar[tuple[Invalidation, ...]] = ContextVar("holdfast_invalidations", default=())
+
+
+def use(record: Record) -> None:
+    """Makes it, and those related to it, the caller's."""
+    for each in (record, *record.related):
+        if each not in used.get() and each.matters:
+            used.set((*(other for other in used.get() if other.matters), each))
+            # It may have been the caller's all along. FastAPI, for one, runs each plain dependency in a
+            # copy of the context, so the endpoint learns of a transaction only when it uses it.
+            for invalidation in _recent.get():
+                if invalidation.at_ms >= each.began_ms and each.is_open:
+                    each.add(invalidation)
+        for view in _views.get():
+            view.add(each)
+
+
+@contextlib.contextmanager
+def viewing(readers: Iterable[Reader]) -> Iterator[View]:
+    """A view of these readers, of the caller's, and of those that the block uses."""
+    view = View()
+    views = (*(outer for outer in _views.get() if outer.is_running), view)
+    for reader in (*readers, *(each for each in used.get() if each.matters)):
+        for each in views:  # the result of an inner function goes into that of the outer ones
+            each.add(reader)
+    token = _views.set(views)
+    try:
+        yield view
+    finally:
+        view.is_running = False
+        with contextlib.suppress(ValueError):  # an abandoned coroutine is closed in any context
+            _views.reset(token)
+
+
+def remember(invalidation: Invalidation, records: Iterable[Record]) -> None:
+    """Gives it to the open ones of these records, and of the caller's."""
+    for record in records:
+        use(record)
+    for record in used.get():
+        if record.is_open:
+            record.add(invalidation)
+    _recent.set((*_recent.get()[1 - RECENT_MAX :], invalidation))
+
+
+def leave() -> None:
+    """Makes the current context forget its transactions: it is a copy, for work in the background."""
+    used.set(())
+    _views.set(())
+    _recent.set(())

@@ -1,0 +1,156 @@
+"""Connections of Django, on SQLite."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+
+import pytest
+from asgiref.sync import sync_to_async
+from django.apps import apps
+from django.conf import UserSettingsHolder, global_settings, settings
+from django.db import OperationalError, transaction
+from django.db.utils import ConnectionHandler
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._transactions import django_db
+
+from tests.unit.holdfast.patterns._transactions.probes import in_loop, invalidate, look
+
+READ, WRITE = "SELECT price FROM product", "UPDATE product SET price = 20"
+
+
+@pytest.fixture
+def connections(path, monkeypatch):
+    """Two aliases of the database. Django's settings are left as they were."""
+    before, settings._wrapped = settings._wrapped, UserSettingsHolder(global_settings)
+    monkeypatch.setattr(apps, "ready", True)
+    made = ConnectionHandler(
+        {alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": path} for alias in ("default", "other")}
+    )
+    monkeypatch.setattr(transaction, "connections", made)
+    monkeypatch.setattr(django_db, "connections", made)
+    yield made
+    made.close_all()
+    settings._wrapped = before
+
+
+@pytest.fixture
+def run(connections):
+    def execute(statement, alias="default"):
+        with connections[alias].cursor() as cursor:
+            cursor.execute(statement)
+
+    return execute
+
+
+def test_atomic_counts_from_its_first_query_to_its_end(run):
+    """Outside of it, a write is committed at once."""
+    run(WRITE)
+    with transaction.atomic():
+        assert (look().since_ms, look().has_written) == (math.inf, False)
+        before = elapsed_ms()
+        run(READ)
+        assert before <= look().since_ms <= elapsed_ms()
+        assert not look().has_written
+        run(WRITE)
+        assert look().has_written
+    assert (look().since_ms, look().has_written) == (math.inf, False)
+
+
+def test_an_invalidation_is_repeated_after_the_commit(run, connections, committed):
+    """Also if it came first, in a savepoint that was rolled back. Django's own lists are untouched."""
+    with transaction.atomic():
+        with contextlib.suppress(KeyError), transaction.atomic():
+            repeated = invalidate(committed)
+            raise KeyError
+        run(WRITE)
+        assert transactions.invalidated(b"key")
+        assert connections["default"].run_on_commit == connections["default"].execute_wrappers == []
+    assert (repeated, transactions.invalidated(b"key")) == ([20], False)
+
+
+@pytest.mark.parametrize("end", ["rollback", "close"])
+def test_a_transaction_that_fails_leaves_nothing(run, connections, end):
+    """The next one is not affected."""
+    with transaction.atomic():
+        run(WRITE)
+        repeated = invalidate()
+        transaction.set_rollback(True) if end == "rollback" else connections["default"].close()
+    with transaction.atomic():
+        run(READ)
+        assert (look().has_written, transactions.invalidated(b"key")) == (False, False)
+    assert repeated == []
+
+
+def test_a_commit_that_raises_invalidates(run, connections, committed, monkeypatch):
+    """Its answer may have been lost."""
+
+    def lose_answer():
+        connections["default"].connection.commit()
+        raise OperationalError
+
+    monkeypatch.setattr(connections["default"], "_commit", lose_answer)
+    with contextlib.suppress(OperationalError), transaction.atomic():
+        run(WRITE)
+        repeated = invalidate(committed)
+    assert (repeated, look().has_written) == ([20], False)
+
+
+def test_each_database_repeats_the_invalidation(run, committed):
+    """Any of them may hold the row."""
+    with transaction.atomic("other"):
+        with transaction.atomic():
+            repeated = invalidate(committed)
+        run(WRITE, "other")
+        assert look().has_written
+    assert repeated == [10, 20]
+
+
+def test_with_autocommit_off_each_commit_begins_the_next_transaction(run, committed):
+    """There, the end of `atomic` is no commit."""
+    transaction.set_autocommit(False)
+    with transaction.atomic():
+        run(WRITE)
+        repeated = invalidate(committed)
+    assert (repeated, look().has_written) == ([], True)
+    transaction.commit()
+    run(READ)
+    assert (repeated, look().has_written) == ([20], False)
+    assert look().since_ms < math.inf
+
+
+def test_a_transaction_by_statements_is_followed(run, committed):
+    """Django itself knows nothing of it."""
+    run("BEGIN")
+    run(WRITE)
+    repeated = invalidate(committed)
+    assert look().has_written
+    run("COMMIT")
+    assert (repeated, look().has_written) == ([20], False)
+
+
+def test_a_transaction_from_before_the_hooks_counts_as_written(run, connections):
+    """An invalidation in it is repeated all the same."""
+    with transaction.atomic():
+        del django_db._open[connections["default"]]
+        transactions.leave()
+        repeated = invalidate()
+        assert look(READ, load=run).has_written
+    assert repeated == ["repeated"]
+
+
+@in_loop
+async def test_a_view_sees_the_thread_of_sync_to_async(run, connections):
+    """`end_thread` closes the connections of that thread."""
+
+    def load():
+        with transaction.atomic():
+            run(WRITE)
+            transaction.set_rollback(True)
+        transactions.end_thread()
+        return connections["default"].connection
+
+    with transactions.view() as seen:
+        assert await sync_to_async(load, thread_sensitive=False)() is None
+    assert seen.has_written
