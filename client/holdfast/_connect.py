@@ -6,21 +6,26 @@ Invariant: if connecting fails or is cancelled, everything that was opened is cl
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Coroutine, Generator, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
-from holdfast._near.session import NearSession
+from holdfast._near.session import NearSession, checked_prefixes
 from holdfast._process import green_threads
+from holdfast._process.not_waiting import waits_by_default
 from holdfast._session.session import Session
+from holdfast._shared.network.api_token import ApiToken
 from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.settings import Tls
 from holdfast._shared.protocol.argument_types import invalid, text, wrong_type
+from holdfast._shared.protocol.arguments import checked_namespace, checked_timeout
 from holdfast._watch_streams import WatchSubscriptions
-from holdfast.client import Client
+from holdfast.client import Client, checked_default_level, merge_token
 from holdfast.errors import InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.token import Token
 from holdfast.types import Level, NearCache
 
 VARIABLE: Final = "HOLDFAST_ENDPOINTS"
@@ -83,6 +88,7 @@ def connect(
     api_token: str | os.PathLike[str] | None = None,
     direct: bool | None = None,
     near_cache: NearCache | None = None,
+    wait: bool | None = None,
 ) -> Connecting:
     """Connects to a cluster and returns a `Client`.
 
@@ -110,6 +116,9 @@ def connect(
         direct: whether streams move from gRPC to the faster direct path where a node offers it. Default: yes,
             unless HOLDFAST_DIRECT is false.
         near_cache: serve reads with `bound_ms` from this process's memory; see `NearCache`.
+        wait: whether to wait until a node has answered. False: the client connects in the background. Its
+            calls wait for that within their own timeout, and raise the errors below that need a node.
+            Default: True, but False in a function that returns the client for a pattern, such as `@cached`.
 
     Raises:
         DeadlineError: no node answered in time. The message has the last connection failure.
@@ -118,12 +127,35 @@ def connect(
         TlsError: a file of `tls` cannot be used, or the handshake fails. The message names the cause.
         RefusedError: BAD_TOKEN: `session` is not a token, or it belongs to another cluster.
     """
-    make = _connect(endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct, near_cache)
-    make.__qualname__ = "holdfast.connect"  # type: ignore[attr-defined]  # for "... was never awaited"
-    return Connecting(make)
+
+    async def make() -> Client:
+        settings = check_settings(
+            endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct, near_cache
+        )
+        return await open_client(settings, wait=waits(wait, by_default))
+
+    by_default = waits_by_default.get()  # now, because the result may be awaited elsewhere
+    make.__qualname__ = "holdfast.connect"  # for "... was never awaited"
+    return Connecting(make())
 
 
-async def _connect(
+class Settings(NamedTuple):
+    """The arguments of `connect`, checked and completed from the environment. Good for several clients."""
+
+    addresses: tuple[str, ...]
+    source: str
+    namespace: str
+    level: Level
+    timeout_s: float
+    token: bytes | None
+    name: str
+    credentials: Callable[[], Credentials] | None
+    api_token: ApiToken
+    direct: bool
+    near_cache: NearCache | None
+
+
+def check_settings(
     endpoints: str | Iterable[str] | None,
     namespace: str,
     level: Level,
@@ -134,29 +166,62 @@ async def _connect(
     api_token: str | os.PathLike[str] | None,
     direct: bool | None,
     near_cache: NearCache | None,
-) -> Client:
+) -> Settings:
+    """Raises the errors of wrong arguments. Needs no event loop, and starts neither a thread nor gRPC."""
     green_threads.check_threads()
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
     credentials = find_credentials(tls, endpoints or os.environ.get(VARIABLE, ""))
-    channels = Channels(
-        credentials, find_token(api_token, has_tls=credentials is not None), direct=_may_go_direct(direct)
+    if near_cache is not None:
+        prefixes = checked_prefixes(near_cache)
+        near_cache = near_cache._replace(prefixes=prefixes)  # they may have been an iterator
+    if token is not None:
+        merge_token(Token(), token)
+    return Settings(
+        addresses,
+        source,
+        checked_namespace(namespace),
+        checked_default_level(level),
+        checked_timeout(timeout_s),
+        token,
+        text(name, "name"),
+        credentials,
+        find_token(api_token, has_tls=credentials is not None),
+        _may_go_direct(direct),
+        near_cache,
     )
-    name = text(name, "name")
-    near = None if near_cache is None else NearSession(name, channels, namespace, near_cache)
+
+
+async def open_client(settings: Settings, *, wait: bool) -> Client:
+    """A client with a new session in the running event loop. wait: until a node has answered."""
+    name, namespace = settings.name, settings.namespace
+    channels = Channels(settings.credentials, settings.api_token, direct=settings.direct)
+    near = (
+        None if settings.near_cache is None else NearSession(name, channels, namespace, settings.near_cache)
+    )
     session = near or Session(name, channels=channels)
     try:
+        watches = WatchSubscriptions(session)
         client = Client(
-            session, WatchSubscriptions(session), namespace=namespace, level=level, timeout_s=timeout_s
+            session, watches, namespace=namespace, level=settings.level, timeout_s=settings.timeout_s
         )
         client._near_hit = near.entries.hit if near else None
-        if token is not None:
-            client.merge_token(token)
-        await session.connect(addresses, client.timeout_s, source)
+        if settings.token is not None:
+            client.merge_token(settings.token)
+        session.start(settings.addresses, settings.source)
+        if wait:
+            await session.wait_for_cluster(client.timeout_s)
     except BaseException:
         await session.close()
         raise
     return client
+
+
+def waits(given: bool | None, by_default: bool) -> bool:
+    """The argument `wait`. Raises InvalidError."""
+    if given is not None and not isinstance(given, bool):
+        raise wrong_type("wait", "True or False", given)
+    return by_default if given is None else given
 
 
 def _may_go_direct(given: bool | None) -> bool:

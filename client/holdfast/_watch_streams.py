@@ -61,6 +61,13 @@ class WatchSubscriptions:
         finalizer = weakref.finalize(watch, _watch_dropped, self._loop, self, watch.parts, watch.keys)
         finalizer.atexit = False
         self._watches[watch] = finalizer
+        if self._session.has_connected:
+            self.subscribe_all(watch)
+        else:
+            self._session.spawn(_start_when_connected(self._session, weakref.ref(self), weakref.ref(watch)))
+
+    def subscribe_all(self, watch: Watch) -> None:
+        """The rest of `start`, which needs the cluster's id and its shard map."""
         cluster = self._session.token.cluster_id
         if watch.drop_foreign(cluster, self._session.token.incarnation) and not watch.or_snapshot:
             message = (
@@ -260,6 +267,21 @@ class WatchSubscriptions:
     def is_inherited(self) -> bool:
         """Whether this process was forked from the one that created the watches."""
         return self._session.process.is_inherited
+
+
+async def _start_when_connected(
+    session: Session, owner: weakref.ref[WatchSubscriptions], waiting: weakref.ref[Watch]
+) -> None:
+    """Starts a watch at the session's first connection. It keeps neither the watch nor the client alive."""
+    try:
+        await session.wait_for_cluster(None)
+    except HoldfastError as mistake:
+        if (watch := waiting()) is not None:
+            watch.fail(mistake)
+        return
+    subscriptions, watch = owner(), waiting()
+    if subscriptions is not None and watch is not None and not watch.over:
+        subscriptions.subscribe_all(watch)
 
 
 def _watch_dropped(

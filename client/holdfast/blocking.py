@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import copy
 import os
+import threading
 import weakref
 from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
@@ -22,11 +23,13 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, T
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._blocking.loop_thread import LoopThread
-from holdfast._process.home_loop import NoLoop, running_loop
+from holdfast._process import fork_guard
+from holdfast._process.home_loop import CLOSED, NoLoop, running_loop
+from holdfast._process.not_waiting import waits_by_default
 from holdfast._shared.network.settings import Tls
 from holdfast.client import Client
 from holdfast.devices import BlockingDevices
-from holdfast.errors import InvalidTypeError, Reason
+from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
 from holdfast.watch import Watch
@@ -42,11 +45,12 @@ def _single(
 
     @wraps(method)
     def call(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        if self._unlooped is None or running_loop() is not None:
-            return self._thread.run(method(self._client, *args, **kwargs))
-        self._thread.birth.check()
+        here = self._in_this_process()
+        if here._unlooped is None or running_loop() is not None:
+            return here._thread.run(method(here._client, *args, **kwargs))
+        here._thread.birth.check()
         try:
-            method(self._unlooped, *args, **kwargs).send(None)
+            method(here._unlooped, *args, **kwargs).send(None)
         except StopIteration as end:
             result: T = end.value
             return result
@@ -166,6 +170,53 @@ class BlockingClient(Adapter[Client]):
         return f"<BlockingClient {self._client!r}>"
 
 
+class _ClientPerProcess(BlockingClient):
+    """The client of `wait=False`. In each process it stands for a client that the first call there starts."""
+
+    def __init__(self, start: Callable[[], BlockingClient], namespace: str) -> None:
+        self._birth = fork_guard.OwnerProcess()  # refuses to be pickled
+        self._start = start
+        self._namespace = namespace
+        self._is_closed = False
+        # Both by the count of forks. What the parent left is kept as it is: its lock may be held for ever.
+        self._started: dict[int, BlockingClient] = {}
+        self._locks: dict[int, threading.RLock] = {}
+
+    def _in_this_process(self) -> BlockingClient:
+        return self._started.get(fork_guard.count) or self._start_here()
+
+    def _start_here(self) -> BlockingClient:
+        with self._lock():
+            if fork_guard.count not in self._started:
+                if self._is_closed:
+                    raise ClientUnusableError(Reason.STOPPED, CLOSED)
+                self._started[fork_guard.count] = self._start()
+            return self._started[fork_guard.count]
+
+    def _lock(self) -> threading.RLock:
+        return self._locks.setdefault(fork_guard.count, threading.RLock())
+
+    def __getattr__(self, name: str) -> Any:
+        """The parts that the methods of `BlockingClient` use are those of this process."""
+        if name not in {"_thread", "_client", "_inner"}:
+            raise AttributeError(f"'BlockingClient' object has no attribute {name!r}", name=name, obj=self)
+        return getattr(self._in_this_process(), name)
+
+    @property
+    def namespace(self) -> str:
+        return self._namespace
+
+    def close(self) -> None:
+        with self._lock():
+            self._is_closed = True
+        if started := self._started.get(fork_guard.count):
+            started.close()
+
+    def __repr__(self) -> str:
+        started = self._started.get(fork_guard.count)
+        return repr(started) if started else f"<BlockingClient {self._namespace}, not used in this process>"
+
+
 def connect_blocking(
     endpoints: str | Iterable[str] | None = None,
     *,
@@ -178,6 +229,7 @@ def connect_blocking(
     api_token: str | os.PathLike[str] | None = None,
     direct: bool | None = None,
     near_cache: NearCache | None = None,
+    wait: bool | None = None,
 ) -> BlockingClient:
     """Connects to a cluster, for programs without an event loop.
 
@@ -185,31 +237,27 @@ def connect_blocking(
             client.put("greeting", "hello")
 
     Arguments and errors are those of `holdfast.connect`.
+
+    With `wait=False` the client can be created when a module is imported. It starts nothing until its first
+    call. If the program forks, before or after that, each process gets its own connections and session.
     """
     # These load gRPC, which the blocking fake does not need.
     from holdfast._blocking.own_thread import OwnThread
-    from holdfast._connect import connect
+    from holdfast._connect import check_settings, open_client, waits
 
-    thread = LoopThread()
+    wait = waits(wait, waits_by_default.get())
+    settings = check_settings(
+        endpoints, namespace, level, timeout_s, session, name, tls, api_token, direct, near_cache
+    )
 
-    async def make() -> Client:
-        return await connect(
-            endpoints,
-            namespace=namespace,
-            level=level,
-            timeout_s=timeout_s,
-            session=session,
-            name=name,
-            tls=tls,
-            api_token=api_token,
-            direct=direct,
-            near_cache=near_cache,
-        )
+    def start() -> BlockingClient:
+        thread = LoopThread()
+        try:
+            client = thread.run(open_client(settings, wait=wait))
+            session_of_client: Any = client._backend
+            return BlockingClient(thread, client, OwnThread(session_of_client, thread))
+        except BaseException:
+            thread.stop()
+            raise
 
-    try:
-        client = thread.run(make())
-        session_of_client: Any = client._backend
-        return BlockingClient(thread, client, OwnThread(session_of_client, thread))
-    except BaseException:
-        thread.stop()
-        raise
+    return start() if wait else _ClientPerProcess(start, settings.namespace)

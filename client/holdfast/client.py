@@ -51,7 +51,7 @@ from holdfast._shared.protocol.arguments import (
 from holdfast.errors import Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.shardmap import Shard
-from holdfast.token import BadTokenError
+from holdfast.token import BadTokenError, Token
 from holdfast.types import (
     DeleteResult,
     IncrementResult,
@@ -94,11 +94,8 @@ class Client:
         level: Level = Level.LINEARIZABLE,
         timeout_s: float = 5.0,
     ) -> None:
-        level = checked_level(level)
-        if level is Level.BOUNDED:
-            raise invalid("level", "BOUNDED cannot be the default: pass bound_ms to each read instead")
+        self.level = checked_default_level(level)
         self.namespace = checked_namespace(namespace)
-        self.level = level
         self.timeout_s = checked_timeout(timeout_s)
         self._home = HomeLoop()
         self._backend = backend
@@ -651,11 +648,7 @@ class Client:
         Raises:
             HoldfastError: BAD_TOKEN: these bytes are not a token, or it belongs to another cluster.
         """
-        try:
-            fits = self._backend.token.merge(wire.token_from_bytes(session_token(token)))
-        except BadTokenError as exc:
-            raise error(Reason.BAD_TOKEN, str(exc), field="token") from exc
-        if not fits:
+        if not merge_token(self._backend.token, token):
             self._backend.token_full = True
 
     async def aclose(self) -> None:
@@ -706,6 +699,22 @@ class Client:
             self.namespace, raw, raw, kind, WRITE, self._timeout(timeout_s)
         )
         return result
+
+
+def checked_default_level(level: Level) -> Level:
+    """The level of a client. Raises InvalidError."""
+    level = checked_level(level)
+    if level is Level.BOUNDED:
+        raise invalid("level", "BOUNDED cannot be the default: pass bound_ms to each read instead")
+    return level
+
+
+def merge_token(own: Token, other: bytes) -> bool:
+    """Adds the token of another session. False: not all of it fits. Raises HoldfastError."""
+    try:
+        return own.merge(wire.token_from_bytes(session_token(other)))
+    except BadTokenError as exc:
+        raise error(Reason.BAD_TOKEN, str(exc), field="token") from exc
 
 
 def _value(result: wire.Result) -> bytes | None:

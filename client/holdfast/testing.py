@@ -143,6 +143,9 @@ class FakeBackend:
         """See `Session.clock_ms`."""
         return self.now_ms
 
+    async def wait_for_cluster(self, timeout_s: float | None) -> None:
+        """See `Session.wait_for_cluster`."""
+
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """See `Session.evicts`."""
         del namespace, timeout_s

@@ -177,6 +177,8 @@ class Watch:
         """Where to resume: pass this as `from_` to a later watch to continue after the last item you
         received.
         """
+        if not self.parts:  # it waits for the shard map
+            return self._given
         return tuple(part.seen for part in self.parts if part.seen is not None)
 
     def given(self, keys: KeyRange, group: int) -> list[tuple[KeyRange, WatchPoint | None]]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -78,7 +78,7 @@ class NearSession(Session):
 
     def __init__(self, name: str, channels: Channels, namespace: str, settings: NearCache) -> None:
         """Raises InvalidError."""
-        self._prefixes = _checked(settings)
+        self._prefixes = checked_prefixes(settings)
         super().__init__(name, channels=channels)
         self.entries = Entries(settings.max_bytes)
         self._namespace = namespace
@@ -87,8 +87,8 @@ class NearSession(Session):
         self._writing: Counter[bytes] = Counter()
         self._hot_until: dict[bytes, float] = {}
 
-    async def connect(self, *arguments: Any, **named: Any) -> None:
-        await super().connect(*arguments, **named)
+    def start(self, endpoints: Sequence[str], source: str = "") -> None:
+        super().start(endpoints, source)
         self.spawn(self._follow_changes(WatchSubscriptions(self)))
 
     def on_answers(self, stream: NodeStream, answers: Any) -> Served:
@@ -190,6 +190,7 @@ class NearSession(Session):
     async def _follow_changes(self, driver: WatchSubscriptions) -> None:
         entries, chores_at, probed_ms, bound_ms = self.entries, 0.0, 0.0, float("inf")
         try:
+            await self._failures.first_connection.wait()
             while True:
                 if self._loop.time() >= chores_at:
                     chores_at = self._loop.time() + CHORES_S
@@ -226,8 +227,8 @@ class NearSession(Session):
                 call.add_done_callback(asyncio.Future.exception)  # a failure does not matter
 
 
-def _checked(settings: NearCache) -> tuple[bytes, ...]:
-    """The prefixes."""
+def checked_prefixes(settings: NearCache) -> tuple[bytes, ...]:
+    """Checks all settings, and returns the prefixes. Raises InvalidError."""
     if not isinstance(settings, NearCache):
         raise wrong_type("near_cache", 'holdfast.NearCache(prefixes=["device/"])', settings)
     if whole(settings.max_bytes, "near_cache.max_bytes") < BYTES_MIN:

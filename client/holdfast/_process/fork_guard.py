@@ -24,6 +24,7 @@ from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 
 SETTING: Final = "GRPC_ENABLE_FORK_SUPPORT"
 _INSTEAD = "fork before you create the first client, or start processes with the spawn method"
+_SHARED = "; `connect_blocking(wait=False)` makes a client that connects in each process"
 
 count = 0
 _used_at: int | None = None
@@ -45,7 +46,7 @@ class OwnerProcess:
     def check(self) -> None:
         """Raises ClientUnusableError in a forked process."""
         if self.is_inherited:
-            message = f"the client belongs to the process that forked this one; {_INSTEAD}"
+            message = f"the client belongs to the process that forked this one; {_INSTEAD}{_SHARED}"
             raise ClientUnusableError(Reason.STOPPED, message)
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -1,10 +1,17 @@
-"""The latest connection failure of a session, for its errors. Finds out whether TLS is the cause."""
+"""Why a session has no connection, for its errors, and the wait for its first one.
+
+A *mistake* is a failure that waiting does not mend: a node rejects the API token or belongs to another
+cluster, or TLS fails at all endpoints. Before the first connection it ends every wait at once. The session
+goes on trying, so it connects when the mistake is mended.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any, Final
+import contextlib
+import copy
+from collections.abc import Callable, Sequence
+from typing import Final
 
 from holdfast._session.session_log import SessionLog
 from holdfast._session.streams.stream_pool import Spawn
@@ -15,17 +22,29 @@ DIAGNOSE_EVERY_S: Final = 1.0  # for each address
 
 
 class ConnectionFailures:
-    """See the module docstring."""
+    """See the module docstring.
 
-    def __init__(self, channels: Channels, spawn: Spawn, log: SessionLog) -> None:
+    Attributes:
+        first_connection: set once a node has answered. It stays set.
+    """
+
+    def __init__(
+        self, channels: Channels, spawn: Spawn, log: SessionLog, on_news: Callable[[], None]
+    ) -> None:
+        """on_news: called at the first connection, and at each mistake before it."""
         self.latest = ""
-        self.first: asyncio.Future[HoldfastError | None] = asyncio.get_running_loop().create_future()
+        self.first_connection = asyncio.Event()
         self._channels = channels
         self._spawn = spawn
         self._log = log
+        self._on_news = on_news
+        self._endpoints: Sequence[str] = ()
+        self._source = ""
+        self._rejections: dict[str, HoldfastError] = {}  # by address
         self._causes: dict[str, str] = {}  # by address: why TLS prevents a connection
         self._diagnose_at: dict[str, float] = {}
-        self._diagnosed = asyncio.Event()
+        self._news = asyncio.Event()
+        self._is_closed = False
 
     def __str__(self) -> str:
         """What helps most."""
@@ -35,10 +54,19 @@ class ConnectionFailures:
         """The node at the address has answered."""
         self._causes.pop(address, None)
         self._diagnose_at.pop(address, None)
+        if not self.first_connection.is_set():
+            self.first_connection.set()
+            self._announce()
 
-    def not_connected(self, address: str, why: str) -> None:
-        """An attempt to connect has failed."""
-        self._log.not_connected(address, self._causes.get(address, why))
+    def not_connected(self, address: str, why: str, rejection: HoldfastError | None = None) -> None:
+        """An attempt to connect has failed. rejection: the mistake, if the node has answered."""
+        if rejection is not None and not self.first_connection.is_set():
+            self._rejections[address] = rejection
+            self._announce()
+            return
+        self._rejections.pop(address, None)
+        if self.mistake() is None:
+            self._log.not_connected(address, self._causes.get(address, why))
         now = asyncio.get_running_loop().time()
         if now >= self._diagnose_at.get(address, now):
             self._diagnose_at[address] = now + DIAGNOSE_EVERY_S
@@ -49,28 +77,50 @@ class ConnectionFailures:
         self._causes.pop(address, None)
         if cause and address in self._diagnose_at:
             self._causes[address] = cause
-            self._diagnosed.set()
+            if self.mistake() is not None:
+                self._announce()
 
-    async def _all_rejected(self, addresses: Sequence[str]) -> None:
-        while not self._causes.keys() >= set(addresses):
-            self._diagnosed.clear()
-            await self._diagnosed.wait()
+    # ---- before the first connection ----
 
-    def end_first_wait(self, problem: HoldfastError | None = None) -> None:
-        """Ends `wait_for_first`, if it has not ended: a node has answered."""
-        if not self.first.done():
-            self.first.set_result(problem)
+    def begin(self, endpoints: Sequence[str], source: str) -> None:
+        """The session starts to connect. source: where the endpoints come from, for errors."""
+        self._endpoints, self._source = endpoints, source
 
-    async def wait_for_first(self, endpoints: Sequence[str], timeout_s: float, source: str) -> None:
-        """Waits for the first answer. Raises HoldfastError, at once if TLS fails at all endpoints."""
-        rejected = self._spawn(self._all_rejected(endpoints))
-        either: list[asyncio.Future[Any]] = [self.first, rejected]
-        await asyncio.wait(either, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
-        if not self.first.done():
-            if rejected.done():
-                raise TlsError(Reason.INVALID, f"cannot connect to {self}")
-            where = ", ".join(endpoints) + (f" ({source})" if source else "")
-            why = f": {self}" if str(self) else ""
-            raise error(Reason.DEADLINE, f"no node of {where} answered within {timeout_s:g} s{why}")
-        if problem := self.first.result():
-            raise problem
+    def mistake(self) -> HoldfastError | None:
+        """A new error for the mistake that prevents the first connection, if there is one."""
+        if self.first_connection.is_set():
+            return None
+        if self._rejections:
+            return copy.copy(next(iter(self._rejections.values())))
+        if self._causes and self._causes.keys() >= set(self._endpoints):
+            return TlsError(Reason.INVALID, f"cannot connect to {self}")
+        return None
+
+    def _announce(self) -> None:
+        if mistake := self.mistake():
+            self._log.mistake(mistake)
+        self._news.set()
+        self._on_news()
+
+    def no_answer(self, timeout_s: float) -> HoldfastError:
+        """The error of a wait for the first connection that has run out of time."""
+        where = ", ".join(self._endpoints) + (f" ({self._source})" if self._source else "")
+        why = f": {self}" if str(self) else ""
+        return error(Reason.DEADLINE, f"no node of {where} answered within {timeout_s:g} s{why}")
+
+    async def wait_for_first(self, timeout_s: float | None) -> None:
+        """Waits for the first connection. Raises HoldfastError (refused), at once for a mistake."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not (self.first_connection.is_set() or self._is_closed or self.mistake()):
+                    self._news.clear()
+                    await self._news.wait()
+        if self._is_closed:
+            raise error(Reason.STOPPED, "the client was closed")
+        if not self.first_connection.is_set():
+            raise self.mistake() or self.no_answer(timeout_s or 0.0)
+
+    def close(self) -> None:
+        """Ends all waits."""
+        self._is_closed = True
+        self._news.set()

@@ -47,6 +47,8 @@ from holdfast.token import BadTokenError, Token
 from holdfast.types import Level, Outcome, Served, ServedDirectly
 
 CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a stream
+FIRST_PAUSE_S: Final = 0.15  # between two rounds over the endpoints, until the first connection
+MISTAKE_PAUSE_S: Final = 1.0  # the same after a mistake, which costs a node a handshake each time
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
 LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 POLICY_VALID_S: Final = 60.0
@@ -80,7 +82,7 @@ class Session:
         self._random = random.Random(self.id)
         self._deadlines = Deadlines((self._writes, self._reads), self._expire)
         self._connect_at = 0.0
-        self._failures = ConnectionFailures(self.channels, self.spawn, self.log)
+        self._failures = ConnectionFailures(self.channels, self.spawn, self.log, self._route_early_calls)
         self._name = name
         self._never_evicts_until: dict[str, float] = {}
         self._dialer = DirectDialer(self.channels)
@@ -88,14 +90,32 @@ class Session:
 
     # ---- life cycle ----
 
-    async def connect(self, endpoints: Sequence[str], timeout_s: float, source: str = "") -> None:
-        """Waits until a node has answered. Raises HoldfastError (refused) if none does in time.
-
-        source: where the endpoints come from, for the error.
-        """
+    def start(self, endpoints: Sequence[str], source: str = "") -> None:
+        """Connects in the background. source: where the endpoints come from, for errors."""
         self.streams.endpoints = endpoints
-        self.spawn(self.streams.connect_any(self._failures.first.done))
-        await self._failures.wait_for_first(endpoints, timeout_s, source)
+        self._failures.begin(endpoints, source)
+        self.spawn(self._connect_first())
+
+    async def _connect_first(self) -> None:
+        has_connected = self._failures.first_connection.is_set
+        while not has_connected():
+            await self.streams.try_each_endpoint(has_connected)
+            pause_s = MISTAKE_PAUSE_S if self._failures.mistake() else FIRST_PAUSE_S
+            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
+
+    @property
+    def has_connected(self) -> bool:
+        """Whether a node has ever answered. Until then the shard map is unknown."""
+        return self._failures.first_connection.is_set()
+
+    async def wait_for_cluster(self, timeout_s: float | None) -> None:
+        """Waits until `has_connected`. Raises HoldfastError (refused): no answer in time, or a mistake."""
+        if not self.has_connected:
+            await self._failures.wait_for_first(timeout_s)
+
+    def _route_early_calls(self) -> None:
+        """Sends the calls that have waited for the first connection, or ends them after a mistake."""
+        self._route_all([*self._writes.values(), *self._reads.values()])
 
     async def close(self) -> None:
         """Ends all streams. Unfinished writes that were sent fail as unknown, all other calls as refused."""
@@ -105,6 +125,7 @@ class Session:
         self._deadlines.cancel()
         self.streams.clear()
         self.log.close()
+        self._failures.close()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -225,7 +246,10 @@ class Session:
             else known.locate(call.namespace, call.where)
         )
         if shard is None:
-            self._retry_or_fail(call, self.router.missing(call.namespace))
+            if self.has_connected:
+                self._retry_or_fail(call, self.router.missing(call.namespace))
+            elif mistake := self._failures.mistake():
+                self._fail(call, mistake)
             return
         if call.level > LINEARIZABLE:
             node = self.router.reader_of(shard, now, call.tried)
@@ -355,7 +379,10 @@ class Session:
         call.set_exception(failure.under(call.final_outcome(failure)))
 
     def _expire(self, call: Call) -> None:
-        self._fail(call, call.deadline_error(str(self._failures)))
+        if self.has_connected:
+            self._fail(call, call.deadline_error(str(self._failures)))
+        else:
+            self._fail(call, self._failures.no_answer(call.deadline - call.started))
 
     # ---- the shard map ----
 
@@ -420,13 +447,14 @@ class Session:
         try:
             self._identity.check(self.token, welcome.cluster_id, stream.address, welcome.incarnation)
         except HoldfastError as wrong:
-            if not self._failures.first.done():
-                self._failures.end_first_wait(wrong)
+            if not self.has_connected:
+                self._failures.not_connected(stream.address, str(wrong), wrong)
             elif self.streams.ready() == [stream]:  # no node of the session's own incarnation answers
                 self._follow_incarnation(stream.address, welcome)
             raise
+        if not (self.has_connected or welcome.map.shards or welcome.restricted):
+            raise ConnectionError("the node has no shard map yet")
         self.streams.add_ready(stream)
-        self._failures.connected(stream.address)
         self.log.connected(stream.node, stream.address)
         if welcome.map.shards:
             self.learn_map(wire.shard_map(welcome.map))
@@ -434,8 +462,7 @@ class Session:
         for stamp in welcome.stamps:
             self._group_clocks.learn(stamp.group, stamp.stamp_ms, now_ms)
         self.router.is_restricted = welcome.restricted
-        if self.router.map.shards or welcome.restricted:
-            self._failures.end_first_wait()
+        self._failures.connected(stream.address)
         waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)
 
@@ -478,17 +505,15 @@ class Session:
         was_used = self.streams.remove(stream)
         if self.closed:
             return
-        if stream.rejection is not None:
-            self._failures.end_first_wait(stream.rejection)
         if not stream.was_welcomed:
-            self._failures.not_connected(stream.address, why)
+            self._failures.not_connected(stream.address, why, stream.rejection)
         elif was_used:
             self.log.lost(stream.node, stream.address, why, len(sent) + len(unsent))
         for call, was_sent in [*((call, True) for call in sent), *((call, False) for call in unsent)]:
             lost = retry.connection_lost(why, sent=was_sent, is_write=call.level == WRITE)
             self.on_failure(call, stream, stream.rejection or lost)
         self._retry_queue.flush()
-        if was_used or not self.streams.ready():
+        if was_used or (self.has_connected and not self.streams.ready()):
             self.refresh_map()  # the node may have left the cluster
 
     def on_answers(self, stream: NodeStream, answers: Any) -> Served:

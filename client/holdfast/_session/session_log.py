@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from holdfast._session.call import Call
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason
 from holdfast.shardmap import Shard, ShardMap
 
 SLOW_S: Final = 0.5  # an election of the default configuration takes less
@@ -70,6 +70,7 @@ class SessionLog:
         self._slow_since: float | None = None
         self._has_warned = False  # about the present delay
         self._epoch = 0  # of the latest map
+        self._mistakes: set[Reason] = set()  # that were written
         self._timer: asyncio.TimerHandle | None = None
 
     def _write(self, level: int, what: str, text: str, *arguments: object) -> None:
@@ -87,6 +88,12 @@ class SessionLog:
     def not_connected(self, address: str, why: str) -> None:
         """An attempt to connect has failed."""
         self._write(logging.WARNING, f"failed {address}", "cannot connect to %s: %s", address, _line(why))
+
+    def mistake(self, mistake: HoldfastError) -> None:
+        """A wrong setting prevents the first connection. Each kind is written once."""
+        if mistake.reason not in self._mistakes:
+            self._mistakes.add(mistake.reason)
+            LOGGER.warning("calls fail until this is corrected: %s", _line(str(mistake)))
 
     def lost(self, node: int, address: str, why: str, operations: int) -> None:
         """A connection that was in use has broken."""

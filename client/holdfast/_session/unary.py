@@ -31,6 +31,7 @@ class Session(Protocol):
 
     def check_usable(self) -> None: ...
     def refresh_map(self) -> None: ...
+    async def wait_for_cluster(self, timeout_s: float | None) -> None: ...
 
 
 async def call(
@@ -49,6 +50,8 @@ async def call(
     """
     session.check_usable()
     clock, doubt_began = asyncio.get_running_loop().time, 0.0
+    deadline = clock() + timeout_s
+    await session.wait_for_cluster(timeout_s)
 
     async def send(address: str, left_s: float) -> bytes:
         nonlocal doubt_began
@@ -63,7 +66,8 @@ async def call(
             doubt_began = doubt_began or began
         raise failure
 
-    return await call_any(lambda: addresses(session, node), send, POLICY, timeout_s, is_write=bool(repeated))
+    left_s = deadline - clock()
+    return await call_any(lambda: addresses(session, node), send, POLICY, left_s, is_write=bool(repeated))
 
 
 def addresses(session: Session, preferred: int) -> list[str]:

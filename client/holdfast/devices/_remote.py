@@ -60,6 +60,7 @@ class RemoteDevices:
         attempts: retry.Attempts | None = None  # since the last response
         while True:
             session.check_usable()
+            await session.wait_for_cluster(None)
             known = unary.addresses(session, self._leader(request))
             if tried.issuperset(known):
                 tried.clear()

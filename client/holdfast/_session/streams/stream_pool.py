@@ -194,7 +194,7 @@ class StreamPool:
         self._spawn(self._retry_endpoints())
 
     async def _retry_endpoints(self) -> None:
-        await self._try_each_endpoint(self._has_ready)
+        await self.try_each_endpoint(self._has_ready)
         self._endpoints_timer = None
         if not self.by_address:  # otherwise the failure of a remaining stream starts the next round
             self.retry_endpoints()
@@ -202,13 +202,7 @@ class StreamPool:
     def _has_ready(self) -> bool:
         return bool(self.ready())
 
-    async def connect_any(self, is_connected: Callable[[], bool]) -> None:
-        """Tries the endpoints in turn until `is_connected`."""
-        while not is_connected():
-            await self._try_each_endpoint(is_connected)
-            await asyncio.sleep(STAGGER_S * random.uniform(0.5, 1.0))
-
-    async def _try_each_endpoint(self, is_connected: Callable[[], bool]) -> None:
+    async def try_each_endpoint(self, is_connected: Callable[[], bool]) -> None:
         """Connects to one endpoint after another, starting at a random one, so that clients spread.
 
         It goes to the next endpoint if one fails or does not accept the connection in time. A node that has
@@ -221,7 +215,8 @@ class StreamPool:
                 if is_connected():
                     return
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(stream.ended.wait(), STAGGER_S)
+                    async with asyncio.timeout(STAGGER_S):  # `wait_for` can swallow a cancellation
+                        await stream.ended.wait()
                 if stream.is_connecting or stream.ended.is_set():
                     break
 

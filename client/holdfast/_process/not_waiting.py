@@ -1,0 +1,23 @@
+"""The default of `connect(wait=...)`: True, except in a function that returns the client for a pattern.
+
+A cache calls that function in the middle of a request, which must not wait for a cluster that is down.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Final
+
+waits_by_default: Final = ContextVar("holdfast.waits_by_default", default=True)
+
+
+@contextlib.contextmanager
+def not_waiting() -> Iterator[None]:
+    """In this block, `connect` and `connect_blocking` wait for the cluster only with `wait=True`."""
+    before = waits_by_default.set(False)
+    try:
+        yield
+    finally:
+        waits_by_default.reset(before)
