@@ -97,6 +97,8 @@ STOPS_AT = {
     "click": ("holdfast_cli", "holdfast_cli.*", "holdfast_chaos.cli"),
     "rich": ("holdfast_cli", "holdfast_cli.*"),
     "jsonschema_rs": ("holdfast._shared.documents.schema",),
+    "msgspec": ("holdfast.patterns._values.typed", "holdfast.patterns._values.tagged"),
+    "pydantic": ("holdfast.patterns._values.typed",),
     "fsspec": ("holdfast_cli.backup.store",),
     "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*",),

@@ -42,6 +42,11 @@ MAY_CALL = {
     "tests/integration/process_cluster.py": "looks at another process until a deadline",
 }
 NEVER_IMPORTED = {"pickle", "cPickle", "dill", "marshal", "shelve", "multiprocessing"}
+# The serializer PICKLE, which users must choose, and its test.
+MAY_PICKLE = {
+    "client/holdfast/patterns/_values/serializers.py",
+    "tests/unit/holdfast/patterns/_values/test_codec.py",
+}
 
 CODE = (*package_files(), *scripts_of_tests())
 
@@ -131,6 +136,7 @@ def test_no_code_sleeps_in_a_thread_forks_or_pickles():
     imported = [
         f"{shown(p)}:{n.lineno}"
         for p in CODE
+        if shown(p) not in MAY_PICKLE
         for n in ast.walk(syntax(p))
         if (isinstance(n, ast.Import) and {a.name.partition(".")[0] for a in n.names} & NEVER_IMPORTED)
         or (isinstance(n, ast.ImportFrom) and (n.module or "").partition(".")[0] in NEVER_IMPORTED)

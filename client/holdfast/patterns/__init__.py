@@ -13,6 +13,7 @@ from holdfast.patterns._cache.cached import Cached, Fetched
 from holdfast.patterns._cache.decorator import cached
 from holdfast.patterns._errors import (
     BadValueError,
+    ChangedValueWarning,
     CircuitOpenError,
     InvalidationError,
     LeaseLostError,
@@ -25,11 +26,12 @@ from holdfast.patterns._errors import (
 )
 from holdfast.patterns._leases import Lease, Lock, Semaphore
 from holdfast.patterns._rate_limit import Decision, RateLimit
-from holdfast.patterns._values.serializers import BYTES, JSON, TEXT, Serializer
+from holdfast.patterns._values.serializers import BYTES, JSON, PICKLE, TEXT, Serializer
 
 __all__ = [
     "BYTES",
     "JSON",
+    "PICKLE",
     "TEXT",
     "BadValueError",
     "BlockingCached",
@@ -37,6 +39,7 @@ __all__ = [
     "BlockingRateLimit",
     "BlockingSemaphore",
     "Cached",
+    "ChangedValueWarning",
     "CircuitOpenError",
     "Decision",
     "Fetched",

@@ -26,6 +26,10 @@ class BadValueError(LoadError):
     """The serializer refuses the loaded value, or it has more than 1 MiB."""
 
 
+class ChangedValueWarning(UserWarning):
+    """A serializer does not give a value back as it was. The message says whether the value is cached."""
+
+
 class StoreError(PatternError):
     """`store` raised `__cause__`, or took too long. The database may have the new value or the old one."""
 

@@ -1,27 +1,94 @@
-"""The key of a call: its arguments as text."""
+"""The key of a call: its arguments as text.
+
+Invariant: a key never changes between versions, so that all of them invalidate each other's entries.
+"""
 
 from __future__ import annotations
 
 import hashlib
+import inspect
 import json
 from collections import OrderedDict
-from collections.abc import Iterable
-from datetime import date, time, timedelta
+from collections.abc import Iterable, Iterator
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Final
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from pathlib import PurePath
+from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast._shared.protocol.argument_types import invalid, wrong_type
+from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes
+from holdfast.patterns._values.standard_types import SCALARS
+from holdfast.patterns._values.tagged import is_record, is_url
 
 READABLE_MAX: Final = 200  # longer arguments are hashed
 
 
 def key_of(arguments: Iterable[object]) -> str:
     """Raises InvalidError."""
-    text = ",".join(map(_text, arguments))
-    return text if len(text) <= READABLE_MAX else hashlib.sha256(text.encode()).hexdigest()
+    try:
+        text = ",".join(map(_text, arguments))
+    except RecursionError:
+        raise invalid("key", "is needed, because an argument contains itself: pass `key=...`") from None
+    return text if len(text) <= READABLE_MAX else _hashed(text)
+
+
+def shape_of(arguments: Iterable[object]) -> str:
+    """Tells apart arguments that have one key, such as `(1, 2)` and `[1, 2]`. Empty for most.
+
+    Call it only with arguments that `key_of` accepts.
+    """
+    traits = list(_traits(enumerate(arguments), ""))
+    return _hashed("\n".join(sorted(traits)))[:16] if traits else ""
+
+
+def _traits(parts: Iterable[tuple[object, Any]], above: str) -> Iterator[str]:
+    """What the key does not show, each with its place."""
+    for name, value in parts:
+        kind = type(value)
+        if kind in SCALARS:
+            continue
+        place = f"{above}/{_text(name)}"
+        if isinstance(value, list | tuple | str | int | float | Enum) or is_record(kind):
+            given = next((getattr(value, slot) for slot in GIVEN_FIELDS if hasattr(value, slot)), ())
+            yield f"{place} {kind.__module__}.{kind.__qualname__} {sorted(given)}"
+        if isinstance(value, datetime | time) and (value.fold or _has_foreign_zone(value)):
+            yield f"{place} {value.fold} {value.tzinfo}"
+        if isinstance(value, list | tuple):
+            yield from _traits(enumerate(value), place)
+        elif isinstance(value, dict):
+            yield from _traits(((key, key) for key in value), f"{place} key")
+            yield from _traits(value.items(), place)
+        elif isinstance(value, set | frozenset):
+            yield from _traits(((item, item) for item in value), place)
+        elif is_record(kind) and not isinstance(value, Enum):
+            yield from _traits(_fields(value).items(), place)
+
+
+def _has_foreign_zone(value: datetime | time) -> bool:
+    """The key has only the offset of a zone of pytz or dateutil."""
+    zone = value.tzinfo
+    return zone is not None and not isinstance(zone, ZoneInfo) and zone.utcoffset(None) is None
+
+
+def _hashed(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def _fields(record: Any) -> dict[str, Any]:
+    """Without what differs between equal records: which fields were given, and what was computed so far."""
+    kind = type(record)
+    if hasattr(kind, "__struct_fields__"):
+        return {name: getattr(record, name) for name in kind.__struct_fields__}
+    return {
+        name: field
+        for name, field in attributes(record).items()
+        if name not in GIVEN_FIELDS
+        and type(inspect.getattr_static(kind, name, None)).__name__ != "cached_property"
+    }
 
 
 def _text(value: object) -> str:
@@ -40,4 +107,17 @@ def _text(value: object) -> str:
     if isinstance(value, dict | set | frozenset):
         items = value.items() if isinstance(value, dict) else value
         return f"{kind}({','.join(sorted(map(_text, items)))})"
+    return f"{kind}({_contents(value)})"
+
+
+def _contents(value: Any) -> str:
+    """Whoever may list keys can read them, so what may hold a secret is hashed."""
+    if isinstance(value, PurePath | IPv4Address | IPv6Address | IPv4Network | IPv6Network):
+        return json.dumps(str(value))
+    if is_url(type(value)):
+        return _hashed(str(value))
+    if is_record(type(value)):
+        return _hashed(_text(_fields(value)))
+    if hasattr(type(value), "get_secret_value"):
+        return _hashed(_text(value.get_secret_value()))
     raise wrong_type("key", "arguments that name a value, or `@cached(key=...)`", value)

@@ -1,11 +1,25 @@
-"""The stored form of the values of one function."""
+"""The stored form of the values of one function. No value is changed without an error or a warning."""
 
 from __future__ import annotations
 
+import functools
+import logging
+import warnings
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple, NewType, get_origin
 
-from holdfast.patterns._values.serializers import JSON, Serializer, stored, value_of
+from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
+from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast.patterns._errors import BadValueError, ChangedValueWarning
+from holdfast.patterns._values.default import DefaultSerializer
+from holdfast.patterns._values.differences import difference
+from holdfast.patterns._values.return_types import ReturnType
+from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
+from holdfast.patterns._values.standard_types import Unsupported
+
+log = logging.getLogger("holdfast.patterns")
+
+_CURE: Final = "return a dataclass, a pydantic model or standard types, or pass `serializer=PICKLE`"
 
 
 class Encoded(NamedTuple):
@@ -21,29 +35,106 @@ class Encoded(NamedTuple):
 
 
 class Codec:
-    """Any thread may use it.
+    """Any thread may use it. Raises InvalidError for a wrong `serializer`.
 
     Args:
-        serializer: the caller's choice. None: by the return type of `function`.
+        serializer: the caller's choice, or the type of the values. None: the return type of `function`.
         function: the function that returns the values, if there is one.
         is_batch: it returns a mapping from keys to the values.
     """
 
     def __init__(
-        self,
-        serializer: Serializer[Any] | None,
-        function: Callable[..., Any] | None,
-        *,
-        is_batch: bool = False,
+        self, serializer: Any, function: Callable[..., Any] | None, *, is_batch: bool = False
     ) -> None:
-        del function, is_batch
-        self._serializer = serializer or JSON
+        is_own = all(callable(getattr(serializer, name, None)) for name in Serializer._fields)
+        if not (is_own or serializer is None or _is_type(serializer)):
+            wanted = "a type, JSON, TEXT, BYTES, PICKLE or Serializer(dumps, loads)"
+            raise wrong_type("serializer", wanted, serializer)
+        self._own: Serializer[Any] | None = serializer if is_own else None
+        self._type, self._function, self._is_batch = serializer, function, is_batch
+        self._warned: set[str] = set()
+
+    @functools.cached_property
+    def _default(self) -> DefaultSerializer:
+        """Made at the first use: the return type may name a class that is defined after the function."""
+        if self._type is not None:
+            return DefaultSerializer(ReturnType(self._type, {}))
+        return DefaultSerializer(ReturnType.of(self._function, is_batch=self._is_batch))
 
     def encode(self, value: Any, key: bytes) -> Encoded:
         """Raises BadValueError."""
-        data = stored(self._serializer, value, key)
-        return Encoded(data, self.decode(data))
+        if value is None:
+            return Encoded(ABSENT, None)
+        return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
     def decode(self, data: bytes) -> Any:
         """May raise any exception; the value then counts as missing."""
-        return value_of(self._serializer, data)
+        if data == ABSENT:
+            return None
+        if self._own is None:
+            return self._default.loads(data)
+        if data.startswith(RESERVED) and not data.startswith(ESCAPED):
+            raise ValueError("another serializer has stored it")
+        return self._own.loads(data.removeprefix(ESCAPED))
+
+    def _by_default(self, value: Any, key: bytes) -> Encoded:
+        try:
+            data = self._default.dumps(value)
+            return Encoded(data, self._default.loads(data))
+        except Exception as problem:
+            reason = _reason(problem)
+            if not _was_accepted(value):
+                raise BadValueError(
+                    f"{_named(value, key)} cannot be serialized ({reason}): {_CURE}"
+                ) from problem
+        self._warn_once(f"{_named(value, key)} is not cached ({reason})", _CURE)
+        return Encoded(None, value)
+
+    def _by_own(self, serializer: Serializer[Any], value: Any, key: bytes) -> Encoded:
+        try:
+            made = serializer.dumps(value)
+            data = made.encode() if isinstance(made, str) else as_bytes(made)
+            copy = serializer.loads(data)
+        except Exception as problem:
+            message = f"{_named(value, key)} cannot be serialized ({problem}): convert it"
+            raise BadValueError(f"{message}, or pass another `serializer`") from problem
+        found = None if serializer.loads in NOT_COMPARED else difference(value, copy)
+        if found and found.is_loss:
+            self._warn_once(f"{_named(value, key)} is not cached ({found.text})", "leave out `serializer`")
+            return Encoded(None, value)
+        if found:
+            cure = "leave out `serializer`, or convert the value before you return it"
+            self._warn_once(f"its serializer changes {_named(value, key)} ({found.text})", cure)
+        return Encoded(ESCAPED + data if data.startswith(RESERVED) else data, copy)
+
+    def _warn_once(self, what: str, cure: str) -> None:
+        if cure not in self._warned:
+            self._warned.add(cure)
+            log.warning("%s: %s", what, cure)
+            warnings.warn(f"{what}: {cure}", ChangedValueWarning, stacklevel=2)
+
+
+def _is_type(given: Any) -> bool:
+    is_alias = type(given).__name__ == "TypeAliasType"
+    return isinstance(given, type | NewType) or get_origin(given) is not None or is_alias
+
+
+def _named(value: Any, key: bytes) -> str:
+    return f"the {type(value).__name__} for {key!r}"
+
+
+def _reason(problem: Exception) -> str:
+    if isinstance(problem, Unsupported):
+        return f"value{problem.path} holds an object of type {problem.kind.__qualname__}"
+    return (
+        "it contains itself, or is nested too deeply" if isinstance(problem, RecursionError) else str(problem)
+    )
+
+
+def _was_accepted(value: Any) -> bool:
+    """Whether earlier versions cached it, as JSON. It must not become an error."""
+    try:
+        JSON.dumps(value)
+    except (TypeError, ValueError, RecursionError):
+        return False
+    return True

@@ -1,0 +1,89 @@
+"""What the objects of a class consist of, and a label that changes when that does."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import inspect
+import re
+import sys
+from collections.abc import Iterable
+from enum import Enum
+from typing import Any, Final
+
+GIVEN_FIELDS: Final = ("__pydantic_fields_set__", "__fields_set__")
+"""Where models of pydantic 2 and 1 note the fields that were given to them."""
+_IMMUTABLE_TYPE: Final = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
+
+
+def native_base(kind: type) -> type:
+    """The nearest base that is written in C. What it holds is not in attributes."""
+    return next(
+        base
+        for base in kind.__mro__
+        if base.__flags__ & _IMMUTABLE_TYPE or inspect.isbuiltin(vars(base).get("__new__"))
+    )
+
+
+@functools.lru_cache(maxsize=1024)
+def slots_of(kind: type) -> tuple[str, ...]:
+    """The names of its slots and those of its bases."""
+    return tuple(name for name, _ in inspect.getmembers_static(kind, inspect.ismemberdescriptor))
+
+
+def has_equality(kind: Any) -> bool:
+    """False if its objects are compared by identity."""
+    return kind.__eq__ is not object.__eq__
+
+
+def attributes(value: Any) -> dict[str, Any]:
+    """The contents of an object's `__dict__` and slots, by name."""
+    found = dict(getattr(value, "__dict__", {}))
+    for name in slots_of(value.__class__):
+        with contextlib.suppress(AttributeError):
+            found[name] = object.__getattribute__(value, name)
+    found.pop("__orig_class__", None)  # `Page[int](...)` leaves it, for type checkers
+    if "_attrs_cached_hash" in found:  # it holds only in this process
+        found["_attrs_cached_hash"] = None
+    return found
+
+
+def declared_fields(kind: type) -> list[tuple[type, str, Any]]:
+    """The annotated fields of a class and its bases: who declares each, its name and its annotation."""
+    return [
+        (base, name, annotation)
+        for base in reversed(kind.__mro__)
+        if base.__module__.partition(".")[0] != "pydantic"
+        for name, annotation in annotations_of(base).items()
+        if "ClassVar" not in str(annotation)
+    ]
+
+
+def annotations_of(owner: Any) -> dict[str, Any]:
+    """Those of a class or function. Names that are not defined cause no error."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    return inspect.get_annotations(owner)
+
+
+def digest(texts: Iterable[str]) -> str:
+    """The same in every process: without the order of the texts, and the addresses in them."""
+    text = re.sub(r" at 0x\w+", "", "\n".join(sorted(texts)))
+    return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:12]
+
+
+@functools.lru_cache(maxsize=1024)
+def label_of(kind: type) -> str:
+    """`module:name:digest`. The digest changes with the fields, so that older values are not read."""
+    if issubclass(kind, Enum):
+        fields = [f"{name}={member.value!r}" for name, member in kind.__members__.items()]
+    else:
+        fields = [f"{name}:{annotation}" for _, name, annotation in declared_fields(kind)]
+    if issubclass(kind, tuple):
+        fields.append(str(getattr(kind, "_fields", "")))
+    if not fields and inspect.isfunction(constructor := inspect.getattr_static(kind, "__init__")):
+        fields += constructor.__code__.co_names  # among them, the attributes that it sets
+    return f"{kind.__module__.replace('__mp_main__', '__main__')}:{kind.__qualname__}:{digest(fields)}"

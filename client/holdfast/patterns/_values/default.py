@@ -1,0 +1,76 @@
+"""The default serializer. A value gets the first of three forms that gives it back unchanged.
+
+1. Plain JSON, for values that consist of JSON's types. Other languages and earlier versions read it.
+2. TYPED, a digest of the return type's classes, and JSON that msgspec reads by that type. It is the fastest.
+3. TAGGED and JSON that names its types.
+
+The marks make the last two a miss for earlier versions, which would take a date for a string.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from typing import Any, Final
+
+from holdfast._shared.cached_values import RESERVED
+from holdfast.patterns._values import typed
+from holdfast.patterns._values.classes import digest, label_of
+from holdfast.patterns._values.known_classes import KnownClasses
+from holdfast.patterns._values.return_types import ReturnType
+from holdfast.patterns._values.serializers import JSON
+from holdfast.patterns._values.standard_types import SCALARS
+from holdfast.patterns._values.tagged import Tagged, Tree
+
+TYPED: Final = RESERVED + b"typed:"
+TAGGED: Final = RESERVED + b"tagged:"
+AS_IT_IS: Final = b"\t"
+"""Ends plain JSON that the return type must not convert: a list from `-> tuple`. Others see white space."""
+
+
+class DefaultSerializer:
+    """See the module docstring."""
+
+    def __init__(self, returned: ReturnType) -> None:
+        self._read = typed.reader(returned)
+        self._is_json = returned.is_json
+        self._tries_typed = not returned.is_json and typed.is_passive(returned)
+        self._typed_mark = b"%b%b:" % (TYPED, digest(map(label_of, returned.classes)).encode())
+        self._tagged = Tagged(KnownClasses(returned))
+
+    def dumps(self, value: Any) -> bytes:
+        """Raises Unsupported, or whatever rebuilding the value raises."""
+        if _is_plain(value):
+            with contextlib.suppress(ValueError):  # NaN, or too many digits
+                data = str(JSON.dumps(value)).encode()
+                return data if self._is_json or self._gives(data, Tree(value)) else data + AS_IT_IS
+        tree = Tree(value)
+        if self._tries_typed:
+            with contextlib.suppress(Exception):
+                if self._gives(data := self._typed_mark + typed.write(value), tree):
+                    return data
+        data = TAGGED + self._tagged.dumps(tree)
+        if not self._gives(data, tree):
+            raise ValueError("it would come back changed")
+        return data
+
+    def loads(self, data: bytes) -> Any:
+        """May raise any exception."""
+        if data.startswith(self._typed_mark) and self._tries_typed:
+            return self._read(data[len(self._typed_mark) :])
+        if data.startswith(TAGGED):
+            return self._tagged.loads(data[len(TAGGED) :])
+        return json.loads(data) if data.endswith(AS_IT_IS) else self._read(data)
+
+    def _gives(self, data: bytes, tree: Tree) -> bool:
+        try:
+            return tree.describes(self.loads(data))
+        except Exception:  # noqa: BLE001 - the classes of the value may raise anything
+            return False
+
+
+def _is_plain(value: Any) -> bool:
+    kind = type(value)
+    if kind is dict:
+        return all(type(key) is str and _is_plain(item) for key, item in value.items())
+    return all(map(_is_plain, value)) if kind is list else kind in SCALARS

@@ -1,0 +1,54 @@
+"""The classes that the stored values of one function may name.
+
+Invariant: stored bytes cause no import. They can only name a class that the program has declared or cached.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+from weakref import WeakSet
+
+from holdfast.patterns._values.classes import label_of
+from holdfast.patterns._values.return_types import ReturnType
+
+_cached_here: WeakSet[type] = WeakSet()
+
+
+class KnownClasses:
+    """Those of the return type, their subclasses, the types of their fields, and what this process cached."""
+
+    def __init__(self, returned: ReturnType) -> None:
+        self._by_label: dict[str, type] = {}
+        self._declared: set[type] = set()
+        self._names: set[str] = set()  # of classes that only type checkers import
+        self._declare(returned)
+
+    def add(self, kind: type) -> str:
+        """Notes a class that the function has returned. Returns its label."""
+        label = label_of(kind)
+        if self._by_label.get(label) is not kind:
+            self._by_label[label] = kind
+            _cached_here.add(kind)
+        return label
+
+    def find(self, label: str) -> type:
+        """Raises KeyError if the class is not loaded, is not expected, or has changed."""
+        if label not in self._by_label:
+            module, name = label.rpartition(":")[0].split(":", 1)
+            kind: Any = sys.modules[module]
+            for part in name.split("."):
+                kind = vars(kind)[part]  # getattr could import
+            if isinstance(kind, type) and self._is_expected(kind):
+                self._declare(ReturnType(kind, {}))
+        return self._by_label[label]
+
+    def _is_expected(self, kind: type) -> bool:
+        return kind in _cached_here or any(
+            base in self._declared or base.__name__ in self._names for base in kind.__mro__[:-1]
+        )
+
+    def _declare(self, returned: ReturnType) -> None:
+        self._declared |= returned.classes
+        self._names |= returned.names
+        self._by_label |= {label_of(kind): kind for kind in returned.classes}

@@ -1,0 +1,127 @@
+"""The type of the values of a function, by its annotation. What cannot be resolved counts as Any."""
+
+from __future__ import annotations
+
+import collections.abc
+import datetime as dt
+import decimal
+import functools
+import inspect
+import re
+import sys
+import types
+import typing
+import uuid
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Annotated, Any, Final, ForwardRef, Literal, get_args, get_origin
+
+from holdfast.patterns._values.classes import annotations_of, declared_fields
+
+# Linters move these imports under TYPE_CHECKING.
+_STANDARD_NAMES: Final[dict[str, Any]] = {
+    **{name: vars(typing)[name] for name in ("Any", "Annotated", "Literal", "Optional", "Union")},
+    **{name: vars(collections.abc)[name] for name in collections.abc.__all__},
+    **{name: vars(dt)[name] for name in ("date", "datetime", "time", "timedelta")},
+    "Decimal": decimal.Decimal,
+    "UUID": uuid.UUID,
+}
+_UNIONS: Final = (typing.Union, types.UnionType)
+_JSON_TYPES: Final = (types.NoneType, bool, int, float, str, list, dict, object, Any, Annotated, *_UNIONS)
+
+
+class ReturnType:
+    """An annotation, and what it refers to at any depth.
+
+    Attributes:
+        annotation: resolved; Any if that is not possible.
+        classes: all but those of JSON.
+        names: the words of the annotations that cannot be resolved.
+        is_json: `json.loads` makes values of this type.
+    """
+
+    def __init__(self, annotation: Any, namespace: dict[str, Any], *, is_batch: bool = False) -> None:
+        self.classes: set[type] = set()
+        self.names: set[str] = set()
+        self.is_json = True
+        self._seen: dict[int, Any] = {}
+        self.annotation = _awaited(self._resolved(annotation, namespace))
+        if is_batch:
+            self.annotation = _value_type(self.annotation)
+        self._visit(self.annotation)
+
+    @classmethod
+    def of(cls, function: Callable[..., Any] | None, *, is_batch: bool = False) -> ReturnType:
+        """is_batch: the function returns a mapping from keys to the values."""
+        found: Any = function
+        while isinstance(found := inspect.unwrap(found), functools.partial):
+            found = found.func
+        if isinstance(found, type):
+            return cls(found, {}, is_batch=is_batch)
+        if callable(found) and not inspect.isroutine(found):
+            found = inspect.unwrap(type(found).__call__)
+        found = getattr(found, "__func__", found)
+        if not inspect.isfunction(found):
+            return cls(Any, {})
+        return cls(annotations_of(found).get("return", Any), found.__globals__, is_batch=is_batch)
+
+    def _resolved(self, annotation: Any, namespace: dict[str, Any]) -> Any:
+        holder = types.SimpleNamespace(__annotations__={"it": annotation})
+        try:
+            # With local names of its own, typing does not reuse what `List["X"]` meant in another module.
+            return typing.get_type_hints(holder, _STANDARD_NAMES | namespace, {}, include_extras=True)["it"]
+        except Exception:  # noqa: BLE001 - an annotation is any expression
+            self.names.update(re.findall(r"\w+", str(annotation)))
+            return Any
+
+    def _visit(self, annotation: Any) -> None:
+        if id(annotation) in self._seen:
+            return
+        self._seen[id(annotation)] = annotation
+        origin, inner = get_origin(annotation), get_args(annotation)
+        if origin is Annotated:
+            inner = inner[:1]
+        elif origin is Literal:
+            inner = tuple(map(type, inner))
+        elif origin is not None:
+            self.is_json &= not _is_mapping(annotation) or inner[0] in (str, Any)
+            inner = (origin, *inner)
+        elif isinstance(annotation, type):
+            inner = self._visit_class(annotation)
+        elif not isinstance(annotation, str | ForwardRef):  # a NewType, a TypeVar or a `type` statement
+            meant = (getattr(annotation, name, None) for name in ("__supertype__", "__bound__", "__value__"))
+            inner = tuple(self._resolved(each, _globals_of(annotation)) for each in meant if each is not None)
+        for each in inner:
+            self._visit(each)
+
+    def _visit_class(self, kind: type) -> tuple[Any, ...]:
+        """Returns the types of its fields."""
+        if kind in _JSON_TYPES or kind.__module__ == "collections.abc":
+            self.is_json &= not issubclass(kind, collections.abc.Set)
+            return ()
+        if not hasattr(kind, "__required_keys__"):  # a TypedDict is a dict
+            self.is_json = False
+            self.classes.add(kind)
+        fields = [self._resolved(each, _globals_of(owner)) for owner, _, each in declared_fields(kind)]
+        return *fields, *getattr(kind, "__pydantic_generic_metadata__", {}).get("args", ())
+
+
+def _globals_of(owner: Any) -> dict[str, Any]:
+    module = sys.modules.get(getattr(owner, "__module__", ""))
+    return {**getattr(module, "__dict__", {}), getattr(owner, "__name__", ""): owner}
+
+
+def _awaited(annotation: Any) -> Any:
+    origin = get_origin(annotation)
+    is_awaitable = origin is Coroutine or (isinstance(origin, type) and issubclass(origin, Awaitable))
+    return get_args(annotation)[-1] if is_awaitable and get_args(annotation) else annotation
+
+
+def _is_mapping(annotation: Any) -> bool:
+    origin = get_origin(annotation)
+    return isinstance(origin, type) and issubclass(origin, Mapping) and len(get_args(annotation)) == 2
+
+
+def _value_type(mapping: Any) -> Any:
+    if get_origin(mapping) in (Annotated, *_UNIONS):
+        return _value_type(get_args(mapping)[0])
+    return get_args(mapping)[1] if _is_mapping(mapping) else Any

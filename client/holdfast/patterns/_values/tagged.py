@@ -1,0 +1,177 @@
+"""JSON that names its types: `(1, 2)` is `{"$": "tuple", "v": [1, 2]}`.
+
+It holds what a return type cannot describe: values without one, time zones, subclasses, private attributes.
+Libraries that read by type lose those, and those that name types import whatever the bytes say.
+
+The tag of an object is the digest of its layout: its class and the names of its attributes. A second line
+lists the layouts. An object is rebuilt from its attributes, so its validators do not run again.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+import json
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from enum import Enum
+from typing import Any, Final
+
+import msgspec
+
+from holdfast.patterns._values.classes import (
+    GIVEN_FIELDS,
+    attributes,
+    digest,
+    has_equality,
+    label_of,
+    native_base,
+    slots_of,
+)
+from holdfast.patterns._values.known_classes import KnownClasses
+from holdfast.patterns._values.standard_types import BUILDERS, SCALARS, STANDARD, Unsupported
+
+_INT_BITS_MAX: Final = 14_000  # Python refuses to write more than 4300 digits
+_LAYOUTS_MAX: Final = 1024  # that one reader keeps
+_MUTABLE: Final = (list, dict, set, OrderedDict)
+_IMMUTABLE: Final = (tuple, frozenset, str, bytes, int, float)
+
+
+def is_url(kind: type) -> bool:
+    """Pydantic's URLs keep their parts outside of Python, but are rebuilt from their text."""
+    return kind.__module__.startswith("pydantic") and hasattr(kind, "unicode_string")
+
+
+def is_record(kind: type) -> bool:
+    """Whether it is a dataclass, or a class of pydantic, attrs or msgspec."""
+    marks = (*GIVEN_FIELDS, "__attrs_attrs__", "__struct_fields__")
+    return dataclasses.is_dataclass(kind) or any(hasattr(kind, mark) for mark in marks)
+
+
+def _has_only_attributes(kind: Any, base: Any) -> bool:
+    """Whether a copy of the attributes is as good as the object. Not if it is compared by identity."""
+    is_value = is_record(kind) or has_equality(kind)
+    is_special = kind.__reduce__ is not base.__reduce__ or hasattr(kind, "__del__")
+    return base in (object, *_MUTABLE, *_IMMUTABLE) and is_value and not is_special
+
+
+class Tree:
+    """A value as lists, dicts and scalars. Raises Unsupported, RecursionError."""
+
+    def __init__(self, value: Any) -> None:
+        self.layouts: dict[str, tuple[type, tuple[str, ...]]] = {}  # outer objects first
+        self.root = self._node(value)
+
+    def describes(self, value: Any) -> bool:
+        """Whether it has the same types and contents. Unlike `==`, text tells 1 from True and 1.0."""
+        return repr(Tree(value).root) == repr(self.root)
+
+    def _node(self, value: Any) -> Any:
+        kind = type(value)
+        if kind in SCALARS and (kind is not int or value.bit_length() <= _INT_BITS_MAX):
+            return value
+        if kind is list:
+            return self._nodes(enumerate(value), "[{}]")
+        if kind is dict:
+            items = self._nodes(value.items(), "[{!r}]")
+            if "$" not in value and all(type(key) is str for key in value):
+                return dict(zip(value, items, strict=True))
+            return {"$": "dict", "v": list(zip(map(self._node, value), items, strict=True))}
+        if kind in STANDARD:
+            parts = self._node(STANDARD[kind][0](value))
+            return {"$": kind.__name__, "v": sorted(parts, key=repr) if kind in (set, frozenset) else parts}
+        content, fields = _parts(value)
+        layout: tuple[type, tuple[str, ...]] = kind, tuple(fields)
+        self.layouts[tag := _tag_of(*layout)] = layout
+        return {"$": tag, "v": [self._node(content), *self._nodes(fields.items(), ".{}")]}
+
+    def _nodes(self, items: Iterable[tuple[Any, Any]], step: str) -> list[Any]:
+        nodes = []
+        for name, item in items:
+            try:
+                nodes.append(self._node(item))
+            except Unsupported as problem:
+                problem.path = step.format(name) + problem.path
+                raise
+        return nodes
+
+
+class Tagged:
+    """Writes and reads the values of one function."""
+
+    def __init__(self, classes: KnownClasses) -> None:
+        self._classes = classes
+        self._builders: dict[str, Callable[[Any], Any]] = dict(BUILDERS)
+        self._decoder = json.JSONDecoder(object_hook=self._built)
+
+    def dumps(self, tree: Tree) -> bytes:
+        """Its classes are known from now on."""
+        self._learn(tree.layouts.values())
+        layouts = [(self._classes.add(kind), names) for kind, names in tree.layouts.values()]
+        return "\n".join(json.dumps(line, separators=(",", ":")) for line in (tree.root, layouts)).encode()
+
+    def loads(self, data: bytes) -> Any:
+        """May raise any exception."""
+        root, layouts = data.decode().split("\n")
+        try:
+            return self._decoder.decode(root)
+        except KeyError:
+            self._learn([(self._classes.find(label), tuple(names)) for label, names in json.loads(layouts)])
+            return self._decoder.decode(root)
+
+    def _learn(self, layouts: Iterable[tuple[type, tuple[str, ...]]]) -> None:
+        if len(self._builders) > _LAYOUTS_MAX:
+            self._builders = dict(BUILDERS)
+        self._builders |= {_tag_of(*layout): _builder(*layout) for layout in layouts}
+
+    def _built(self, found: dict[str, Any]) -> Any:
+        return self._builders[found["$"]](found["v"]) if "$" in found else found
+
+
+@functools.lru_cache(maxsize=_LAYOUTS_MAX)
+def _tag_of(kind: type, names: tuple[str, ...]) -> str:
+    return digest([repr((label_of(kind), names))])
+
+
+def _parts(value: Any) -> tuple[Any, dict[str, Any]]:
+    """What the native base of an object holds, and its attributes."""
+    kind = type(value)
+    if isinstance(value, Enum):
+        return value.value, {}
+    if is_url(kind):
+        return str(value), {}
+    if isinstance(value, msgspec.Struct):
+        return None, msgspec.structs.asdict(value)
+    base = native_base(kind)
+    if not _has_only_attributes(kind, base):
+        raise Unsupported(kind)
+    if base is object:
+        return None, attributes(value)
+    return str.__str__(value) if base is str else base(value), attributes(value)  # not its own `__str__`
+
+
+def _builder(kind: Any, names: tuple[str, ...]) -> Callable[[list[Any]], Any]:
+    """The reverse of `_parts`. It takes the content, followed by the attributes."""
+    if issubclass(kind, Enum) or is_url(kind):
+        return lambda parts: kind(parts[0])
+    if issubclass(kind, msgspec.Struct):
+        return lambda parts: kind(**dict(zip(names, parts[1:], strict=True)))
+    base: Any = native_base(kind)
+    if not _has_only_attributes(kind, base):
+        raise Unsupported(kind)
+    slots = [(name, inspect.getattr_static(kind, name).__set__) for name in slots_of(kind) if name in names]
+    takes_content, is_filled = base in _IMMUTABLE, base in _MUTABLE
+
+    def build(parts: list[Any]) -> Any:
+        value = base.__new__(kind, parts[0]) if takes_content else base.__new__(kind)
+        if is_filled:
+            base.__init__(value, parts[0])
+        fields = dict(zip(names, parts[1:], strict=True))
+        for name, fill in slots:
+            fill(value, fields.pop(name))
+        if fields:
+            value.__dict__.update(fields)
+        return value
+
+    return build

@@ -1,0 +1,57 @@
+"""Reads plain JSON by a return type, with msgspec. For types with pydantic's models, with pydantic."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from holdfast.patterns._values.return_types import ReturnType
+
+_HOOKS: Final = ("__post_init__", "__attrs_attrs__", "__pydantic_validator__", "__get_pydantic_core_schema__")
+
+
+def reader(returned: ReturnType) -> Callable[[bytes], Any]:
+    """Its result raises an exception for JSON that does not fit the type."""
+    if returned.is_json:
+        return json.loads
+    with contextlib.suppress(Exception):  # each library has types that it refuses
+        if any(hasattr(kind, "__pydantic_validator__") for kind in returned.classes):
+            return _pydantic_reader(returned.annotation)
+        return msgspec.json.Decoder(returned.annotation).decode
+    return _refuse
+
+
+def is_passive(returned: ReturnType) -> bool:
+    """Whether reading runs no code of the classes. That could give another result tomorrow."""
+    return not any(hasattr(kind, hook) for kind in returned.classes for hook in _HOOKS)
+
+
+def write(value: Any) -> bytes:
+    """JSON without types. May raise any exception."""
+    return msgspec.json.encode(value)
+
+
+def _refuse(_: bytes) -> Any:
+    raise ValueError("plain JSON cannot be read as this type")
+
+
+def _pydantic_reader(annotation: Any) -> Callable[[bytes], Any]:
+    import pydantic  # the program has imported it
+
+    adapter = pydantic.TypeAdapter(annotation)
+
+    def read(data: bytes) -> Any:
+        """Pydantic ignores a field under another name than its alias, and writes secrets as asterisks."""
+        value, stored = adapter.validate_json(data), json.loads(data.replace(b'+00:00"', b'Z"'))
+        again = (
+            adapter.dump_json(value, by_alias=by_alias, exclude_unset=True) for by_alias in (True, False)
+        )
+        if b'"**********"' in data or stored not in map(json.loads, again):
+            raise ValueError("the model would differ from what was stored")
+        return value
+
+    return read
