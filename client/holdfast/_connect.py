@@ -205,7 +205,8 @@ async def open_client(settings: Settings, *, wait: bool) -> Client:
         client = Client(
             session, watches, namespace=namespace, level=settings.level, timeout_s=settings.timeout_s
         )
-        client._near_hit = near.entries.hit if near else None
+        if near:
+            client._near_hit, client._near_prefixes = near.entries.hit, near.prefixes
         if settings.token is not None:
             client.merge_token(settings.token)
         session.start(settings.addresses, settings.source)

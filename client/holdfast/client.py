@@ -101,6 +101,7 @@ class Client:
         self._backend = backend
         self._watches = watches
         self._near_hit: Callable[[bytes, int], Reading | None] | None = None
+        self._near_prefixes: tuple[bytes, ...] = ()
         levels = set(Level) - {Level.BOUNDED}
         self._gets: dict[Level, bytes] = {known: wire.get(known) for known in levels}
 
@@ -655,7 +656,7 @@ class Client:
         """Closes the client and its watches. May be called more than once.
 
         Operations in progress fail: writes that were already sent with UnknownOutcomeError, all others as
-        refused. Only the writes of a `patterns.Cached` get up to `timeout_s` to finish.
+        refused. Only the invalidations and refreshes of `patterns` get up to `timeout_s` to finish.
         """
         if self._home.is_closed:
             return

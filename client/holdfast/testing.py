@@ -26,13 +26,15 @@ full. `holdfast.patterns` works on it, and follows its clock.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
+from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import HomeLoop
 from holdfast._session.call import Answer
 from holdfast._shared.protocol import wire
@@ -48,6 +50,8 @@ from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.token import Token, TokenEntry
 from holdfast.types import Event, EventKind, Level, Outcome, Served, WatchPoint
 from holdfast.watch import Watch, WatchPart
+
+T = TypeVar("T")
 
 CLUSTER_ID: Final = "fake"
 GROUP: Final = 2
@@ -87,6 +91,8 @@ class FakeBackend:
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)
         self.closed = False
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._heard_ms = {False: -math.inf, True: -math.inf}
 
     def submit(
         self,
@@ -110,6 +116,7 @@ class FakeBackend:
         await asyncio.sleep(0)  # operations submitted together are concurrent, as in the real client
         with self.calling(_method(operation)):
             result = self.store.apply(operation, self.now_ms)
+        self._heard_ms[not level] = elapsed_ms()
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
         index = self.store.revision
@@ -139,9 +146,26 @@ class FakeBackend:
     def _shard(self, namespace: str) -> Shard:
         return Shard(namespace, KeyRange(b"", b""), GROUP, 1, (Replica(NODE, "fake:0"),), NODE)
 
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """See `Session.spawn`."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
     def clock_ms(self) -> float:
         """See `Session.clock_ms`."""
         return self.now_ms
+
+    def heard_ms(self, group: int | None, is_write: bool) -> float:
+        """See `Session.heard_ms`."""
+        del group
+        return self._heard_ms[is_write]
+
+    def is_cut_off(self, group: int) -> bool:
+        """See `Session.is_cut_off`."""
+        del group
+        return False
 
     async def wait_for_cluster(self, timeout_s: float | None) -> None:
         """See `Session.wait_for_cluster`."""
@@ -154,6 +178,8 @@ class FakeBackend:
     async def close(self) -> None:
         """See `Session.close`."""
         self.closed = True
+        for task in list(self._tasks):
+            task.cancel()
 
     def __repr__(self) -> str:
         return f"<FakeBackend, {len(self.store.keys)} keys at revision {self.store.revision}>"

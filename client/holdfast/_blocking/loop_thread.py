@@ -111,7 +111,33 @@ class LoopThread:
             raise concurrent.futures.CancelledError
         return task.result()
 
-    def _submit(self, start: Callable[[], None]) -> None:
+    async def run_for_task(self, work: Coroutine[Any, Any, T]) -> T:
+        """As `run`, for a task of another event loop, which goes on meanwhile."""
+        outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
+
+        def report(task: asyncio.Task[T]) -> None:
+            problem = ClientUnusableError(Reason.STOPPED, CLOSED) if task.cancelled() else task.exception()
+            if outcome.set_running_or_notify_cancel():
+                outcome.set_exception(problem) if problem else outcome.set_result(task.result())
+
+        def start() -> None:
+            tasks.append(self._loop.create_task(work))
+            tasks[0].add_done_callback(report)
+
+        tasks: list[asyncio.Task[T]] = []
+        try:
+            self._submit(start)
+        except ClientUnusableError:
+            work.close()
+            raise
+        try:
+            return await asyncio.wrap_future(outcome)
+        except asyncio.CancelledError:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(lambda: [task.cancel() for task in tasks])
+            raise
+
+    def _submit(self, start: Callable[[], object]) -> None:
         self.birth.check()  # a forked process has neither the loop nor the thread
         if threading.current_thread() is self._thread:
             message = (

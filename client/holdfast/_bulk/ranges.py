@@ -14,9 +14,9 @@ places, so every shard is asked, and each selects the keys that belong to the ra
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol import wire
@@ -27,6 +27,8 @@ from holdfast.shardmap import ShardMap
 from holdfast.token import Token
 from holdfast.types import Level, Page
 from holdfast.units import EVERYWHERE, ORDERED
+
+T = TypeVar("T")
 
 MAP_CHANGES_MAX: Final = 16  # how often the map may change under one request before it fails
 TIMEOUT_S_MIN: Final = 0.001
@@ -57,7 +59,13 @@ class Backend(Protocol):
 
     async def wait_for_cluster(self, timeout_s: float | None) -> None: ...
 
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
+
     def clock_ms(self) -> float: ...
+
+    def heard_ms(self, group: int | None, is_write: bool) -> float: ...
+
+    def is_cut_off(self, group: int) -> bool: ...
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool: ...
 

@@ -78,7 +78,7 @@ class NearSession(Session):
 
     def __init__(self, name: str, channels: Channels, namespace: str, settings: NearCache) -> None:
         """Raises InvalidError."""
-        self._prefixes = checked_prefixes(settings)
+        self.prefixes = checked_prefixes(settings)
         super().__init__(name, channels=channels)
         self.entries = Entries(settings.max_bytes)
         self._namespace = namespace
@@ -124,7 +124,7 @@ class NearSession(Session):
         timeout_s: float,
         **how: bool,
     ) -> asyncio.Future[Answer]:
-        if level == Level.BOUNDED and key and (key.startswith(self._prefixes) or key in self._hot_until):
+        if level == Level.BOUNDED and key and (key.startswith(self.prefixes) or key in self._hot_until):
             return self._get(key, _bound_of(kind), timeout_s, how)
         call = super().submit(namespace, where, key, kind, level, timeout_s, **how)
         if level == WRITE:
@@ -201,14 +201,14 @@ class NearSession(Session):
                 if now - probed_ms >= min(min(bound_ms, entries.tightest_ms) / PROBES_A_BOUND, PROBE_MS_MAX):
                     probed_ms = now
                     driver.ask_for_proofs(now, UNPROVEN_MS)
-                await asyncio.sleep(PROBE_MS_MIN / 1000 if self._prefixes else CHORES_S)
+                await asyncio.sleep(PROBE_MS_MIN / 1000 if self.prefixes else CHORES_S)
         finally:
             driver.close()
             self._watches.clear()
             self._forget(_ALL)
 
     def _restart_watches(self, driver: WatchSubscriptions) -> None:
-        for prefix in self._prefixes:
+        for prefix in self.prefixes:
             known = self._watches.get(prefix)
             if known is None or known.over:
                 if known is not None:

@@ -12,6 +12,7 @@ Frequent callers compare the loops themselves and call `check` only if they diff
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from asyncio import AbstractEventLoop
 from asyncio import _get_running_loop as running_loop
@@ -61,16 +62,30 @@ class HomeLoop:
         self._unfinished[task] = otherwise
         task.add_done_callback(self._unfinished.pop)
 
+    @property
+    def has_unfinished(self) -> bool:
+        """Whether such a task runs."""
+        return bool(self._unfinished)
+
+    async def finish(self, timeout_s: float) -> None:
+        """Waits for those tasks, also for the ones that they start, but no longer than this."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._unfinished:
+                    await asyncio.wait(self._unfinished)
+
+    def log_unfinished(self, why: str) -> None:
+        """Logs what is lost if those tasks do not end."""
+        for loss in sorted({loss for task, loss in list(self._unfinished.items()) if not task.done()}):
+            log.warning("%s: %s", why, loss)
+
     async def close_when_finished(self, timeout_s: float) -> None:
         """Waits for those tasks, logs the ones that are left, and closes."""
         try:
-            if self._unfinished:
-                await asyncio.wait(self._unfinished, timeout=timeout_s)
+            await self.finish(timeout_s)
         finally:
             self.close()
-            for task, loss in self._unfinished.items():
-                if not task.done():
-                    log.warning("the client is closed: %s", loss)
+            self.log_unfinished("the client is closed")
 
     def close(self) -> None:
         """Refuses all later calls."""

@@ -275,6 +275,10 @@ class Router:
         found = self._suspect.get(node)
         return found is not None and now < found[0]
 
+    def has_failed(self, node: int) -> bool:
+        """Whether the node owes answers, or has no stream since its last one ended."""
+        return node in self._unresponsive or (node in self._suspect and node not in self.ready)
+
     def failures_in_a_row(self, node: int) -> int:
         """How often the node's stream ended since it last answered an operation."""
         return self._suspect.get(node, (0.0, 0))[1]

@@ -18,10 +18,11 @@ The meaning of operations is in `client.py`. See docs/design/client-session.md.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import random
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from holdfast._process import fork_guard
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
@@ -45,6 +46,8 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import BadTokenError, Token
 from holdfast.types import Level, Outcome, Served, ServedDirectly
+
+T = TypeVar("T")
 
 CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a stream
 FIRST_PAUSE_S: Final = 0.15  # between two rounds over the endpoints, until the first connection
@@ -73,7 +76,8 @@ class Session:
         self._writes: dict[int, Call] = {}  # unfinished, by sequence
         self._reads: dict[int, Call] = {}
         self._group_clocks = GroupClocks(wall_ahead_ms())
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._heard_ms: dict[tuple[int, bool], float] = {}  # by group, and whether it was a write
         self.streams = StreamPool(self.router, self.channels, self.spawn, self._make_stream)
         self._map_refresh = MapRefresh(self.streams, self.channels, self)
         self._retry_queue = RetryQueue(self._loop, self._route_all)
@@ -144,7 +148,7 @@ class Session:
             raise error(Reason.STOPPED, "the client is closed")
         self.process.check()
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Runs `work` in the background. It is cancelled when the session closes."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
@@ -412,6 +416,7 @@ class Session:
             self.streams.connect(self.router.unconnected(fresh, self._loop.time()))
             living = {shard.group for shard in self.router.map.shards}
             self._group_clocks.replace_groups([shard.group for shard in fresh], living)
+            self._heard_ms = {known: at for known, at in self._heard_ms.items() if known[0] in living}
         self._route_all(self.streams.follow_moves())
         self.streams.close_departed_later()
         self.channels.lookups.prepare(self.router.nodes().values())
@@ -423,6 +428,23 @@ class Session:
     # ---- for holdfast.patterns ----
 
     clock_ms = staticmethod(elapsed_ms)
+
+    def heard_ms(self, group: int | None, is_write: bool) -> float:
+        """When the group (None: any) last answered a write, or a read that needs its leader."""
+        if group is None:
+            return max(
+                (at for (_, kind), at in self._heard_ms.items() if kind == is_write), default=-math.inf
+            )
+        return self._heard_ms.get((group, is_write), -math.inf)
+
+    def is_cut_off(self, group: int) -> bool:
+        """Whether no election can help: most replicas of the group have failed, or no node is known."""
+        shard = self.map.group(group)
+        if shard is None:
+            return not self.streams.ready() and bool(self._failures.latest)
+        return 2 * sum(self.router.has_failed(replica.node) for replica in shard.replicas) > len(
+            shard.replicas
+        )
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """Whether the namespace evicts keys. A no is remembered for a while. Raises HoldfastError."""
@@ -526,8 +548,11 @@ class Session:
                     self.token_full = True
             except BadTokenError:
                 self.token_full = True  # a defect of the node: later reads become stronger, never weaker
+            now_ms, level = elapsed_ms(), answers.level
             if stamp_ms := answers.stamp_ms:
-                self._group_clocks.learn(group, stamp_ms, elapsed_ms())
+                self._group_clocks.learn(group, stamp_ms, now_ms)
+            if level <= LINEARIZABLE:
+                self._heard_ms[group, not level] = now_ms
             if self.router.map.group(group) is None:  # it has taken over the key
                 self._map_refresh.ask_for_new_group(stream.address)
             self._budget.succeeded(len(answers.results))

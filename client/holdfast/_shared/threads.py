@@ -20,7 +20,9 @@ class Threads:
     Unlike an executor's, its threads are daemons: a call that hangs does not keep the program from ending.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, idle_s: float = THREAD_IDLE_S) -> None:
+        """idle_s: for how long a thread waits for a further call."""
+        self._idle_s = idle_s
         self._jobs: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         self._idle = threading.Semaphore(0)
 
@@ -56,7 +58,7 @@ class Threads:
     def _work(self) -> None:
         while True:
             try:
-                self._jobs.get(timeout=THREAD_IDLE_S)()
+                self._jobs.get(timeout=self._idle_s)()
             except queue.Empty:
                 if self._idle.acquire(blocking=False):
                     return

@@ -9,8 +9,11 @@ docs/guide/locks.md.
 
 from holdfast.patterns._blocking import BlockingLock, BlockingRateLimit, BlockingSemaphore
 from holdfast.patterns._cache.blocking import BlockingCached
-from holdfast.patterns._cache.cached import Cached, Fetched
+from holdfast.patterns._cache.cached import Cached
 from holdfast.patterns._cache.decorator import cached
+from holdfast.patterns._cache.entries import Fetched
+from holdfast.patterns._cache.metrics import export_metrics
+from holdfast.patterns._cache.switch import bypass
 from holdfast.patterns._errors import (
     BadValueError,
     ChangedValueWarning,
@@ -56,5 +59,7 @@ __all__ = [
     "Semaphore",
     "Serializer",
     "StoreError",
+    "bypass",
     "cached",
+    "export_metrics",
 ]

@@ -15,15 +15,15 @@ class LoadError(PatternError):
 
 
 class LoadTimeoutError(LoadError, TimeoutError):
-    """The load took longer than `load_timeout`, or waited this long for other loads."""
+    """The load took longer than `load_timeout`, or waited too long for other loads."""
 
 
 class CircuitOpenError(LoadError):
-    """The loader was not called, because it has just failed several times in a row."""
+    """The loader was not called, because its database has just failed several times in a row."""
 
 
 class BadValueError(LoadError):
-    """The serializer refuses the loaded value, or it has more than 1 MiB."""
+    """The serializer refuses the loaded value."""
 
 
 class ChangedValueWarning(UserWarning):
@@ -35,7 +35,7 @@ class StoreError(PatternError):
 
 
 class InvalidationError(PatternError):
-    """The cluster did not confirm an invalidation, so it may serve the old value. Call `invalidate` again."""
+    """The cluster did not confirm an invalidation, so it may serve the old value. The client repeats it."""
 
 
 class NamespaceEvictsError(PatternError):

@@ -1,93 +1,92 @@
-"""The patterns for programs without an event loop. Any number of threads may use each object."""
+"""`Cached` for programs without an event loop."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from typing import Any, Unpack
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from functools import wraps
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack
 
-from holdfast._blocking.adapters import Adapter, blocking
-from holdfast._shared.protocol.argument_types import wrong_type
-from holdfast.blocking import BlockingClient
-from holdfast.client import Client
-from holdfast.errors import HoldfastError
-from holdfast.patterns._arguments import Seconds, full_key, listed
-from holdfast.patterns._cache.cached import Cached, Fetched, K, Options, V
-from holdfast.patterns._errors import noted_on
-from holdfast.types import Level
+from holdfast.patterns._arguments import Key
+from holdfast.patterns._cache.cached import Cached, K, V
+from holdfast.patterns._cache.entries import Fetched
+from holdfast.patterns._cache.settings import Options, Ttl
+from holdfast.patterns._outages.callers import AnyClient, finished
 
-
-def _async_client(client: BlockingClient) -> Client:
-    if not isinstance(client, BlockingClient):
-        raise wrong_type("client", "that of `holdfast.connect_blocking()`", client)
-    return client._client
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
-class BlockingCached(Adapter[Cached[K, V]]):
-    """As `Cached`. `load` and `store` run in threads of their own, so that they can time out."""
+class CachedInThreads(Cached[K, V]):
+    """Its coroutines block instead of suspending; see `callers.py`."""
+
+    _blocks = True
+
+
+def _in_thread(
+    method: Callable[Concatenate[Cached[Any, Any], P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingCached[Any, Any], P], T]:
+    @wraps(method)
+    def call(self: BlockingCached[Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return finished(method(self._inner, *args, **kwargs))
+
+    return call
+
+
+class BlockingCached(Generic[K, V]):
+    """As `Cached`, with a blocking client. Any number of threads may use it.
+
+    `load` and `store` run in the thread of their caller, unless `load_timeout` is given.
+    """
 
     def __init__(
         self,
-        client: BlockingClient,
+        client: AnyClient,
         *,
         prefix: str | bytes,
-        load: Callable[[K], V | None],
-        ttl: Seconds,
+        ttl: Ttl,
+        load: Callable[[K], V | None] | None = None,
+        load_many: Callable[[list[K]], Mapping[K, V]] | None = None,
         store: Callable[[K, V], object] | None = None,
         **options: Unpack[Options],
     ) -> None:
-        cached: Cached[K, V] = Cached(
-            _async_client(client), prefix=prefix, load=load, ttl=ttl, store=store, **options
+        self._inner: Cached[K, V] = CachedInThreads(
+            client, prefix=prefix, ttl=ttl, load=load, load_many=load_many, store=store, **options
         )
-        super().__init__(client._thread, cached, client)
-        self._client = client
-        self.counts = cached.counts
+        self.counts = self._inner.counts
 
-    invalidate = blocking(Cached.invalidate)
-    invalidate_all = blocking(Cached.invalidate_all)
-    settled = blocking(Cached.settled)
-    write = blocking(Cached.write)
+    set = _in_thread(Cached.set)
+    write = _in_thread(Cached.write)
+    warm = _in_thread(Cached.warm)
+    invalidate = _in_thread(Cached.invalidate)
+    invalidate_all = _in_thread(Cached.invalidate_all)
+    invalidate_tags = _in_thread(Cached.invalidate_tags)
+    settled = _in_thread(Cached.settled)
 
     def get(self, key: K) -> V | None:
         """See `Cached.get`."""
-        return self.fetch(key).value
+        return finished(self._inner.fetch(key)).value
 
     def fetch(self, key: K) -> Fetched[V]:
         """See `Cached.fetch`."""
-        return self._fetch(full_key(self._inner._prefix, key), partial(self._inner._load, key))
+        return finished(self._inner.fetch(key))
 
-    def _fetch(self, key: bytes, call: Callable[[], Any]) -> Fetched[V]:
-        """Serves a fresh hit in the calling thread. All other cases run on the event loop."""
-        cached, bound_ms = self._inner, self._inner._bound_of(key)
-        if not cached._loads.down_until:
-            try:
-                level = Level.BOUNDED if bound_ms else Level.LINEARIZABLE
-                found = self._client.get(key, level=level, bound_ms=bound_ms, or_linearizable=bool(bound_ms))
-            except HoldfastError as problem:
-                cached._loads.failed(problem)
-            else:
-                if (fetched := cached._decoded(key, found)) and not cached._needs_refresh(key, found):
-                    return cached._counted(fetched)
-        return self._thread.run(cached._fetch(key, call))
+    def get_or_set(self, key: K, load: Callable[[], V], *, ttl: Ttl = None, tags: Iterable[Key] = ()) -> V:
+        """See `Cached.get_or_set`."""
+        return finished(self._inner.get_or_set(key, load, ttl=ttl, tags=tags))
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """See `Cached.get_many`."""
-        return self._thread.run(self._inner.get_many(listed(keys)))
-
-    def warm(self, keys: Iterable[K], *, rate: float = 100) -> None:
-        """See `Cached.warm`."""
-        self._thread.run(self._inner.warm(listed(keys), rate=rate))
+        """See `Cached.get_many`. Without `load_many`, missing keys are loaded one after another."""
+        return finished(self._inner.get_many(keys))
 
     @contextlib.contextmanager
     def writing(self, *keys: K) -> Iterator[None]:
         """See `Cached.writing`."""
-        for key in keys:
-            full_key(self._inner._prefix, key)
+        inner = self._inner
+        caller, scope = inner._caller(), inner._scope(keys)
         try:
             yield
         except BaseException as problem:
-            with noted_on(problem):
-                self.invalidate(*keys)
+            finished(inner._writer.after_block(caller, scope, problem))
             raise
-        self.invalidate(*keys)
+        finished(inner._writer.after_block(caller, scope, None))

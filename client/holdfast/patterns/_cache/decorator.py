@@ -5,16 +5,20 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast
 
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast.blocking import BlockingClient
-from holdfast.client import Client
-from holdfast.patterns._arguments import Key, Seconds, full_key, name_of
-from holdfast.patterns._cache.blocking import BlockingCached
-from holdfast.patterns._cache.cached import Cached, Options
+from holdfast.patterns._arguments import Key, full_key
+from holdfast.patterns._cache import tags
+from holdfast.patterns._cache.blocking import CachedInThreads
+from holdfast.patterns._cache.cached import Cached
+from holdfast.patterns._cache.entries import Fetched, Wanted
+from holdfast.patterns._cache.loader import Loader, is_async
+from holdfast.patterns._cache.settings import Options, Ttl
+from holdfast.patterns._outages.callers import AnyClient, finished
 from holdfast.patterns._values import arguments
 
 P = ParamSpec("P")
@@ -22,80 +26,119 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class CachedFunction(Protocol[P, R_co]):
-    """A cached function. `invalidate` takes the same arguments; await it if the function is async."""
+    """A cached function. Its methods are those of `Cached`; await them if the function is async.
+
+    `invalidate` takes the arguments of the function.
+    """
+
+    counts: Counter[str]
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+    def invalidate_all(self) -> Any: ...
+    def invalidate_tags(self, *tags: Key) -> Any: ...
+    def settled(self) -> Any: ...
 
 
-def cached(  # noqa: C901 - small closures
-    client: Client | BlockingClient | Callable[[], Client | BlockingClient],
+def cached(
+    client: AnyClient,
     *,
-    ttl: Seconds,
+    ttl: Ttl,
     prefix: str | bytes | None = None,
     key: Callable[..., Key] | None = None,
     **options: Unpack[Options],
 ) -> Callable[[Callable[P, R_co]], CachedFunction[P, R_co]]:
-    """Makes a function the loader of a `Cached`. An async function needs an async client.
+    """Caches the results of a function. At a miss it runs as part of the call, and raises its own exceptions.
+
+    A blocking client serves plain and async functions, an async client only async ones.
 
     Args:
-        client: the client. If it connects later, pass a function that returns the client of the process.
+        client: the client, or a function that returns the client of the process.
         ttl: as for `Cached`.
         prefix: the prefix of the keys. Default: the function's module and name.
-        key: receives the arguments and returns their key. Needed for methods, and for arguments other than
-            numbers, text, dates, UUIDs, enums, and lists and dicts of them.
-        **options: as for `Cached`.
+        key: receives the arguments and returns their key. Needed for methods, and for arguments that are no
+            values, such as a database session.
+        **options: as for `Cached`. `tags` receives the arguments, and `concurrency` has no limit by default.
     """
 
-    def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:  # noqa: C901
-        name, signature = getattr(function, "__qualname__", "<>"), inspect.signature(function)
+    def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:
+        name = getattr(function, "__qualname__", "<>")
         owner = getattr(function, "__self__", None)  # of a bound method; it is not among the arguments
         if prefix is None and ("<" in name or not (owner is None or inspect.ismodule(owner))):
             raise invalid("prefix", f"is needed, because several functions may be called {name}")
-        start = name_of(f"{_module_of(function)}.{name}/" if prefix is None else prefix, "prefix")
-        is_async = inspect.iscoroutinefunction(function)
-
-        @functools.lru_cache(maxsize=8)
-        def cache_of(connected: Any) -> Any:
-            kind: Any = Cached if is_async else BlockingCached
-            return kind(connected, prefix=start, load=function, ttl=ttl, **options)
-
-        def cache() -> Any:
-            return cache_of(client() if callable(client) else client)
-
-        def key_of(args: Any, kwargs: Any) -> Key:
-            bound = signature.bind(*args, **kwargs)
-            bound.apply_defaults()
-            if key is not None:
-                return key(*bound.args, **bound.kwargs)
-            return arguments.key_of(bound.arguments.values())
-
-        def fetch(args: Any, kwargs: Any) -> Any:
-            known, (args, kwargs) = key_of(args, kwargs), _copied((args, kwargs))
-
-            def call() -> Any:  # a refresh runs after the call has returned
-                if key_of(args, kwargs) != known:
-                    raise ValueError("an argument has changed since the call: pass its key, not the object")
-                return function(*args, **kwargs)
-
-            async def awaited() -> Any:
-                return await call()
-
-            return cache()._fetch(full_key(start, known), awaited if is_async else call)
-
-        async def awaiting(*args: Any, **kwargs: Any) -> Any:
-            return (await fetch(args, kwargs)).value
-
-        wrapper: Any = awaiting if is_async else lambda *args, **kwargs: fetch(args, kwargs).value
-        functools.update_wrapper(wrapper, function)
-        wrapper.invalidate = lambda *args, **kwargs: cache().invalidate(
-            key_of(_with_self(function, args), kwargs)
+        start = f"{_module_of(function)}.{name}/" if prefix is None else prefix
+        chosen: Any = {"concurrency": None, **options}
+        kind = Cached if is_async(function) else CachedInThreads
+        calls = _Calls(
+            kind(client, prefix=start, load=cast("Any", function), ttl=ttl, **chosen), function, key
         )
-        if not callable(client):
-            cache()  # reports wrong arguments now
-        return cast("CachedFunction[P, R_co]", wrapper)
+        return cast("CachedFunction[P, R_co]", _wrapper(calls, function))
 
     return decorate
+
+
+class _Calls:
+    """Turns calls of a function into reads of its cache."""
+
+    def __init__(
+        self, cache: Cached[Any, Any], function: Callable[..., Any], key: Callable[..., Key] | None
+    ) -> None:
+        self.cache = cache
+        self._function, self._key = function, key
+        self._signature = inspect.signature(function)
+
+    def _wanted(self, args: Any, kwargs: Any, *, with_tags: bool = False) -> Wanted:
+        settings, bound = self.cache._settings, self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        values = bound.arguments.values()
+        name = arguments.key_of(values) if self._key is None else self._key(*bound.args, **bound.kwargs)
+        # Earlier releases would take an entry with a header for the value, unless they expect JSON.
+        shape = arguments.shape_of(values) if self._key is None and self.cache._serializer is None else ""
+        names = (
+            tags.names_of(settings.tags(*bound.args, **bound.kwargs)) if settings.tags and with_tags else ()
+        )
+        return Wanted(full_key(settings.prefix, name), name, names, shape)
+
+    def fetch(self, args: Any, kwargs: Any) -> Coroutine[Any, Any, Fetched[Any]]:
+        wanted = self._wanted(args, kwargs, with_tags=True)
+        copied = functools.partial(self._for_refresh, wanted.key, args, kwargs)
+        loader = Loader(self._function, "call", self.cache._codec, args, kwargs, None, copied)
+        return self.cache._fetch(wanted, loader)
+
+    def _for_refresh(self, key: bytes, args: Any, kwargs: Any) -> Loader:
+        args, kwargs = _copied((args, kwargs))
+
+        def call() -> Any:
+            if self._wanted(args, kwargs).key != key:
+                raise ValueError("an argument has changed since the call: pass its key, not the object")
+            return self._function(*args, **kwargs)
+
+        async def awaited() -> Any:
+            return await call()
+
+        return Loader(awaited if is_async(self._function) else call, "call", self.cache._codec)
+
+    async def invalidate(self, *args: Any, **kwargs: Any) -> None:
+        name = self._wanted(_with_self(self._function, args), kwargs).name
+        await self.cache._invalidate(self.cache._scope([name]), (self._function, *args, *kwargs.values()))
+
+
+def _wrapper(calls: _Calls, function: Callable[..., Any]) -> Any:
+    async def awaiting(*args: Any, **kwargs: Any) -> Any:
+        return (await calls.fetch(args, kwargs)).value
+
+    def blocking(*args: Any, **kwargs: Any) -> Any:
+        return finished(calls.fetch(args, kwargs)).value
+
+    def in_thread(method: Callable[..., Any]) -> Callable[..., Any]:
+        return functools.wraps(method)(lambda *args, **kwargs: finished(method(*args, **kwargs)))
+
+    cache = calls.cache
+    wrapper: Any = functools.update_wrapper(blocking if cache._blocks else awaiting, function)
+    wrapper.counts = cache.counts
+    for method in (calls.invalidate, cache.invalidate_all, cache.invalidate_tags, cache.settled):
+        setattr(wrapper, method.__name__, in_thread(method) if cache._blocks else method)
+    return wrapper
 
 
 def _module_of(function: Any) -> str:

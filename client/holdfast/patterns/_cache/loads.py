@@ -1,192 +1,342 @@
-"""Loads a key once over all processes, and stores the value unless the key changed during the load.
+"""Chooses who loads a key, once over all processes, and stores the value unless the key changed meanwhile.
 
-Invariant: a value is stored by compare-and-set on a revision that the key had before its load began. A
-missing key first gets the marker LOADING, because deleting an absent key would not change its revision. So
-any invalidation or write during a load wins.
+Invariant: a value is stored by compare-and-set on a revision that the key had before its load began, and
+before the transactions of its loader did. A missing key first gets a marker, because deleting an absent key
+would not change its revision. So any invalidation or write during a load wins.
 
 The marker only decides which process loads. For a refresh, a lease in a second key does that. Both may expire
 or be evicted without harm.
+
+Everything here runs on the client's event loop. The load itself does not: its caller runs it between `claim`
+and `end`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
-import logging
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Final, NamedTuple
+import math
+from collections import Counter
+from collections.abc import Coroutine
+from typing import Any, Final
 
+from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import LOADING
-from holdfast.client import Client
-from holdfast.errors import ClientUnusableError, ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._cache.source import Source
-from holdfast.patterns._errors import LoadError, LoadTimeoutError
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason
+from holdfast.patterns._cache import markers, tags
+from holdfast.patterns._cache.markers import CLAIM_MS, PLACEHOLDER_MS
+from holdfast.patterns._cache.settings import WAIT_S, Settings
+from holdfast.patterns._cache.source import Source, is_failure
+from holdfast.patterns._cache.turns import Shared, Ticket, Turn
+from holdfast.patterns._errors import LoadTimeoutError
 from holdfast.patterns._leases import pauses, renew
-from holdfast.types import Level, Reading
+from holdfast.patterns._outages.callers import Caller
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.shards import is_outage, log
+from holdfast.types import Level
 
-log = logging.getLogger("holdfast.patterns")
-
-CLAIM_MS: Final = 3000
-"""If a process dies during a load, another one takes over after this time."""
-OUTAGE_MS: Final = 1000
-"""After the cluster has failed to answer, reads bypass it for this long."""
-PROBE_WAIT_S: Final = 0.05
-"""How long a caller then waits for the read that probes the cluster."""
-_MISTAKES: Final = frozenset(
-    {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
-)
-
-Load = Callable[[], Awaitable[tuple[bytes | Exception, int]]]
-"""Returns the loaded value and its time to live; 0: do not store it."""
-
-
-class Filled(NamedTuple):
-    """The answer to a miss.
-
-    Attributes:
-        found: the result of this process's loader, or the value that another process has stored.
-        moment: the result is current for callers that began before this count of `Loads.moments`.
-        mark: it is also current for callers that saw the marker with this revision.
-    """
-
-    found: bytes | Exception | Reading
-    moment: int
-    mark: int = -1
-
-
-def is_outage(problem: HoldfastError) -> bool:
-    """Whether the program should continue without the cache."""
-    return problem.reason not in _MISTAKES and not isinstance(problem, ClientUnusableError)
+# Loads that end without a value would make callers queue up, each for all before it. So a caller stops
+# waiting for other processes after this many, and for this process after one more.
+ATTEMPTS_MAX: Final = 2
 
 
 class Loads:
-    """See the module docstring."""
+    """The loads of one cache through one client.
 
-    def __init__(self, client: Client, source: Source) -> None:
-        self.moments = itertools.count()
-        self.down_until = 0.0  # 0: the cluster answers
-        self._client = client
-        self._source = source
-        self._probe: asyncio.Task[Reading | None] | None = None
+    Attributes:
+        obstacle: why the cluster has not taken the latest value that it has not taken.
+    """
 
-    async def read(self, key: bytes, bound_ms: int | None = None) -> Reading | None:
-        """Reads a key. Returns None during an outage; one read at a time then probes the cluster."""
-        if not self.down_until:
-            return await self._ask(key, bound_ms)
-        client = self._client
-        if client._backend.clock_ms() >= self.down_until:
-            self.down_until = client._backend.clock_ms() + 1000 * client.timeout_s
-            probe = self._probe = asyncio.create_task(self._ask(key, bound_ms))
-            probe.add_done_callback(lambda _: probe.cancelled() or probe.exception())
-            await asyncio.wait([probe], timeout=PROBE_WAIT_S)
-            if probe.done():
-                return probe.result()
-        return client._near_hit(key, bound_ms) if client._near_hit and bound_ms else None
+    def __init__(self, cluster: Cluster, settings: Settings, counts: Counter[str]) -> None:
+        self.source = Source(cluster.client._backend.clock_ms, settings)
+        self.obstacle: object = None
+        self._cluster, self._client, self._shards = cluster, cluster.client, cluster.shards
+        self._settings, self._counts = settings, counts
+        self._ages = markers.Ages()
+        self._running: dict[bytes, Ticket] = {}
+        self._polls: dict[bytes, asyncio.Task[Shared | None]] = {}
+        self._is_full = False
 
-    async def _ask(self, key: bytes, bound_ms: int | None) -> Reading | None:
-        client = self._client
+    # ---- before the load ----
+
+    async def claim(self, turn: Turn) -> None:
+        """Decides for each ticket whether its caller loads or waits. Raises LoadError. `end` must follow."""
+        for ticket in turn.tickets:
+            ticket.awaited = None if turn.is_private else self._load_of_another(turn, ticket)
+        if turn.mine and (refusal := self.source.refusal(turn.mine[0].wanted.key)):
+            raise refusal
+        if not turn.is_private:
+            for ticket in turn.mine:
+                self._announce(turn, ticket)
+            await self._prepare_tags(turn)
+            await self._mark_all(turn)
+        await self._admit(turn)
+
+    def _load_of_another(self, turn: Turn, ticket: Ticket) -> asyncio.Future[Shared | None] | None:
+        key = ticket.wanted.key
+        running = self._running.get(key)
+        if running is not None and turn.attempt <= ATTEMPTS_MAX:
+            hangs = turn.is_overdue and elapsed_ms() - running.started_ms > 1000 * WAIT_S / 2
+            if not hangs:
+                return running.done
+        if markers.is_claim(ticket.seen) and turn.attempt < ATTEMPTS_MAX and not turn.is_overdue:
+            return self._poll(key)
+        return None
+
+    def _announce(self, turn: Turn, ticket: Ticket) -> None:
+        """Lets the callers of this process wait for the ticket, unless its transaction is too old."""
+        key, seen = ticket.wanted.key, ticket.seen
+        if seen is not None and markers.is_placeholder(seen):
+            ticket.unchanged_ms = self._ages.read(key, seen, PLACEHOLDER_MS)
+        if turn.since_ms >= ticket.unchanged_ms:
+            ticket.done, ticket.started_ms = asyncio.get_running_loop().create_future(), elapsed_ms()
+            self._running[key] = ticket
+
+    async def _prepare_tags(self, turn: Turn) -> None:
+        tagged = [ticket for ticket in turn.mine if ticket.wanted.tags and ticket.seen is not None]
+        if not tagged:
+            return
+        names = (tag for ticket in tagged for tag in ticket.wanted.tags)
+        found = await tags.prepare(self._cluster, names, self._settings.limit_s)
+        ages = {tag: self._ages.read(tags.key_of(tag), each, tags.TTL_MS) for tag, each in found.items()}
+        for ticket in tagged:
+            if all(tag in found for tag in ticket.wanted.tags):
+                ticket.tags = {tag: tags.version_of(found[tag]) or "" for tag in ticket.wanted.tags}
+                ticket.tags_ms = max(ages[tag] for tag in ticket.wanted.tags)
+            else:
+                ticket.seen = None
+
+    async def _mark_all(self, turn: Turn) -> None:
+        marking = {
+            ticket: self._start(self._mark(turn, ticket), ticket)
+            for ticket in turn.mine
+            if ticket.seen is not None and not self._shards.is_down(ticket.wanted.key, is_write=True)
+        }
+        await self._wait_for(marking)
+        turn.is_marking = False
+        for task in marking.values():
+            if task.done():
+                task.result()
+
+    async def _mark(self, turn: Turn, ticket: Ticket) -> None:
+        key, seen, is_too_old = ticket.wanted.key, ticket.seen, ticket.done is None
+        assert seen is not None
         try:
-            level = Level.BOUNDED if bound_ms else Level.LINEARIZABLE
-            found = await client.get(key, level=level, bound_ms=bound_ms, or_linearizable=bool(bound_ms))
+            if markers.is_claim(seen):  # the caller has stopped waiting for it; the first value wins
+                ticket.mark, ticket.unchanged_ms = seen.revision, elapsed_ms()
+                return
+            if not markers.is_placeholder(seen):
+                ttl_ms = PLACEHOLDER_MS if is_too_old else CLAIM_MS
+                mark = (
+                    await self._client.compare_and_set(key, seen.revision, LOADING, ttl_ms=ttl_ms)
+                ).revision
+                ticket.unchanged_ms = self._ages.saw(key, mark) if is_too_old else elapsed_ms()
+            else:  # its revision stays, so a load that is late can still store its value
+                is_there = is_too_old or await renew(self._client, key, seen.revision, CLAIM_MS)
+                mark = seen.revision if is_there else 0
+        except ConditionFailedError:
+            mark = 0
         except HoldfastError as problem:
-            self.failed(problem)
-            return None
-        self.down_until = 0.0
-        return found
+            self._not_taken(key, problem)
+            return
+        if mark and is_too_old:
+            return
+        if turn.is_marking and mark:
+            ticket.mark, ticket.claim = mark, (key, mark)
+        elif turn.is_marking:  # another process was faster
+            ticket.awaited = self._poll(key)
+            ticket.awaited.add_done_callback(lambda _: self._share(ticket, None))
+        elif mark:  # the load has begun without it
+            await self._client.delete(key, if_revision=mark)
 
-    def failed(self, problem: HoldfastError) -> None:
-        """Records a failed read as an outage. Raises the error instead if the program has caused it."""
-        was_down, self.down_until = self.down_until, 0.0
-        if not is_outage(problem):
-            raise problem
-        if not was_down:
-            log.warning("the cache does not answer (%s); values come from the loader until it does", problem)
-        self.down_until = self._client._backend.clock_ms() + OUTAGE_MS
+    async def _admit(self, turn: Turn) -> None:
+        if not turn.mine:
+            return
+        key = turn.mine[0].wanted.key
+        if any(ticket.claim for ticket in turn.mine):
+            turn.renewer = self._shards.start(self._renew(turn))
+        if turn.needs_slot and self.source.slots is not None:
+            turn.has_slot = await self.source.take_slot()
+            if not turn.has_slot:
+                message = f"the load of {key!r} waited {self.source.slot_wait_s:g} s for others"
+                raise LoadTimeoutError(f"{message}: see `concurrency`")
+        self.source.admit(key)
+        turn.began_ms = elapsed_ms()
 
-    async def fill(
-        self, key: bytes, load: Load, is_usable: Callable[[Reading], bool], missed: Reading | None
-    ) -> Filled:
-        """Loads a key that was missing, or waits for the process that does. Raises LoadError.
+    async def _renew(self, turn: Turn) -> None:
+        while True:
+            await asyncio.sleep(CLAIM_MS / 3000)
+            renewals = [renew(self._client, *each.claim, CLAIM_MS) for each in turn.mine if each.claim]
+            await asyncio.gather(*renewals, return_exceptions=True)
 
-        missed: the caller's read, which saves the first one here. If it is outdated, no marker is written.
-        """
-        for pause in pauses(2 * self._source.timeout_s + 2 * CLAIM_MS / 1000):
-            moment = next(self.moments)
-            found = await self.read(key) if missed is None else missed
-            missed = None
-            if found is not None and is_usable(found):
-                return Filled(found, moment)
-            if refusal := self._source.refusal(key):
-                raise refusal
-            if found is None or found.value != LOADING or not 0 < found.ttl_ms <= 2 * CLAIM_MS:
-                with contextlib.suppress(ConditionFailedError):
-                    mark = 0 if found is None else await self._mark(key, found.revision)
-                    return await self._fill_marked(key, mark, load)
-            await asyncio.sleep(pause)
-        raise LoadTimeoutError(f"other processes have been loading {key!r} for too long")
-
-    async def _mark(self, key: bytes, revision: int) -> int:
-        """Writes the marker and returns its revision; 0 during an outage. Raises ConditionFailedError."""
-        try:
-            return (await self._client.compare_and_set(key, revision, LOADING, ttl_ms=CLAIM_MS)).revision
-        except HoldfastError as problem:
-            if isinstance(problem, ConditionFailedError) or not is_outage(problem):
-                raise
-            log.info("%r is loaded without the cache: %s", key, problem)
-            return 0
-
-    async def _fill_marked(self, key: bytes, mark: int, load: Load) -> Filled:
-        moment = next(self.moments)
-        if not mark:
-            return Filled((await load())[0], moment)
-        try:
-            with self._renewed(key, mark):
-                data, ttl_ms = await load()
-        except LoadError:
-            await self._replace(key, mark, b"", 0)
-            raise
-        storing = next(self.moments)
-        return Filled(data, storing if await self._replace(key, mark, data, ttl_ms) else moment, mark)
-
-    async def refresh(self, key: bytes, revision: int, load: Load) -> None:
-        """Replaces the value of this revision, unless another process does. Raises LoadError, HoldfastError.
+    async def claim_refresh(self, turn: Turn) -> None:
+        """As `claim`, for values that exist. Drops the tickets of those that changed or that others refresh.
 
         The lease is left to expire, so other processes do not repeat a failed refresh immediately.
         """
-        lease = b"%b\0%d" % (key, revision)
-        value, taken = await self._client.get_many((key, lease), level=Level.LINEARIZABLE)
-        if value.revision == revision and not taken and not self._source.refusal(key):
-            with contextlib.suppress(ConditionFailedError):
-                mark = await self._client.compare_and_set(lease, 0, LOADING, ttl_ms=CLAIM_MS)
-                with self._renewed(lease, mark.revision):
-                    await self._replace(key, revision, *await load())
 
-    async def _replace(self, key: bytes, revision: int, data: bytes | Exception, ttl_ms: int) -> bool:
-        """Stores the data, or deletes the key if it is not to be cached. False: the key was not changed."""
-        try:
-            if ttl_ms and isinstance(data, bytes):
-                await self._client.compare_and_set(key, revision, data, ttl_ms=ttl_ms)
+        async def lease(ticket: Ticket) -> None:
+            assert ticket.seen is not None
+            key, revision = ticket.wanted.key, ticket.seen.revision
+            name = b"%b\0%d" % (key, revision)
+            with contextlib.suppress(HoldfastError):
+                value, taken = await self._client.get_many((key, name), level=Level.LINEARIZABLE)
+                if value.revision == revision and not taken and not self.source.refusal(key):
+                    held = await self._client.compare_and_set(name, 0, LOADING, ttl_ms=CLAIM_MS)
+                    ticket.mark, ticket.claim = revision, (name, held.revision)
+                    ticket.unchanged_ms = elapsed_ms()
+
+        await asyncio.gather(*map(lease, turn.tickets))
+        await self._prepare_tags(turn)
+        turn.tickets = [ticket for ticket in turn.tickets if ticket.mark and ticket.seen is not None]
+        await self._admit(turn)
+
+    # ---- waiting for others ----
+
+    def _poll(self, key: bytes) -> asyncio.Future[Shared | None]:
+        """Ends when no other process claims the key. All callers of this process share it."""
+
+        async def poll() -> Shared | None:
+            for pause in pauses(WAIT_S):
+                if not markers.is_claim(await Caller(self._cluster).read(key, None, self._settings.limit_s)):
+                    break
+                await asyncio.sleep(pause)
+            return None
+
+        if key not in self._polls or self._polls[key].done():
+            task = self._polls[key] = self._shards.start(poll())
+            task.add_done_callback(lambda _: self._polls.get(key) is task and self._polls.pop(key))
+        return self._polls[key]
+
+    async def wait(self, turn: Turn, timeout_s: float) -> None:
+        """Waits for the loads of others, and fills in `shared`."""
+        await asyncio.wait({ticket.awaited for ticket in turn.tickets if ticket.awaited}, timeout=timeout_s)
+        for ticket in turn.tickets:
+            awaited = ticket.awaited
+            if awaited and awaited.done() and not awaited.cancelled() and awaited.exception() is None:
+                ticket.shared = awaited.result()
+
+    def _share(self, ticket: Ticket, result: Shared | None) -> None:
+        if self._running.get(ticket.wanted.key) is ticket:
+            del self._running[ticket.wanted.key]
+        if ticket.done is not None and not ticket.done.done():
+            ticket.done.set_result(result)
+
+    # ---- after the load ----
+
+    def overdue(self, turn: Turn, problem: LoadTimeoutError) -> None:
+        """The load goes on, and may still store its value, but nobody waits for it any longer."""
+        self._failed(turn, problem)
+        if turn.renewer is not None:
+            turn.renewer.cancel()
+        for ticket in turn.mine:
+            self._share(ticket, Shared(problem, math.inf))
+            if ticket.claim and not turn.is_refresh:
+                self._shards.start(renew(self._client, *ticket.claim, PLACEHOLDER_MS))
+            ticket.claim = None
+
+    def end(self, turn: Turn) -> dict[Ticket, asyncio.Task[None]]:
+        """Starts to store what was loaded and to give up what was not. May be called more than once."""
+        if turn.is_ended:
+            return {}
+        turn.is_ended, turn.is_marking = True, False
+        if turn.renewer is not None:
+            turn.renewer.cancel()
+        if turn.has_slot and self.source.slots is not None:
+            self.source.slots.release()
+        if turn.problem is not None and is_failure(turn.problem, self._settings):
+            self._failed(turn, turn.problem)
+        elif turn.is_loaded or turn.problem is not None:
+            self.source.succeeded()
+        storing = {}
+        for ticket in turn.mine:
+            if ticket.mark:
+                storing[ticket] = self._start(self._store(turn, ticket), ticket)
             else:
-                await self._client.delete(key, if_revision=revision)
-        except HoldfastError as problem:
-            if ttl_ms and problem.reason is Reason.OUT_OF_SPACE:  # others must not wait for the marker
-                log.warning("%r cannot be cached: %s", key, problem)
-                return await self._replace(key, revision, b"", 0)
+                self._left_out(turn, ticket)
+                self._share(ticket, self._result(turn, ticket))
+        return storing
+
+    async def finish(self, turn: Turn) -> None:
+        """As `end`, and waits until the values are stored, so that the caller's next read finds them."""
+        storing = self.end(turn)
+        try:
+            await self._wait_for(storing)
+        finally:
+            for ticket in storing:
+                self._share(ticket, self._result(turn, ticket))
+
+    def _failed(self, turn: Turn, problem: Exception) -> None:
+        self._counts["failures"] += 1
+        self.source.failed(turn.mine[0].wanted.key, problem)
+
+    def _left_out(self, turn: Turn, ticket: Ticket) -> None:
+        self._counts["not_stored"] += turn.is_loaded
+        if not turn.is_private and self._shards.is_down(ticket.wanted.key):
+            self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
+
+    def _result(self, turn: Turn, ticket: Ticket) -> Shared | None:
+        found = turn.answer or (ticket.entry if turn.is_loaded else None)
+        if found is None or turn.is_private:
+            return None
+        follows_marker = ticket.mark and not ticket.tags and turn.since_ms >= ticket.unchanged_ms
+        return Shared(found, min(turn.began_ms, turn.since_ms), ticket.mark if follows_marker else -1)
+
+    async def _store(self, turn: Turn, ticket: Ticket) -> None:
+        key, result = ticket.wanted.key, self._result(turn, ticket)
+        is_too_old = turn.since_ms < max(ticket.unchanged_ms, ticket.tags_ms)
+        is_usable = turn.is_loaded and not (turn.is_private or self._cluster.invalidations.covers(key))
+        is_stored = False
+        try:
+            if is_usable and not is_too_old and ticket.entry is not None and ticket.ttl_ms:
+                sent_ms = elapsed_ms()
+                is_stored = await self._put(key, ticket.mark, ticket.entry.packed(), ticket.ttl_ms)
+                if is_stored and result is not None and not ticket.tags:
+                    result = result._replace(current_ms=sent_ms)
+            elif not turn.is_refresh:
+                if ticket.claim and is_usable and is_too_old:
+                    await renew(self._client, key, ticket.mark, markers.placeholder_ms(ticket.unchanged_ms))
+                    self._ages.saw(key, ticket.mark)
+                elif ticket.claim:
+                    await self._client.delete(key, if_revision=ticket.mark)
+            elif (is_usable and not is_too_old) or isinstance(turn.problem, self._settings.passes):
+                await self._client.delete(key, if_revision=ticket.mark)  # the old value must not stay
+        finally:
+            if not is_stored:
+                self._left_out(turn, ticket)
+            self._share(ticket, result)
+
+    async def _put(self, key: bytes, mark: int, data: bytes, ttl_ms: int) -> bool:
+        try:
+            await self._client.compare_and_set(key, mark, data, ttl_ms=ttl_ms)
+        except ConditionFailedError:
             return False
+        except HoldfastError as problem:
+            self._not_taken(key, problem)
+            if problem.reason is Reason.OUT_OF_SPACE:  # others must not wait for the marker
+                await self._client.delete(key, if_revision=mark)
+            return False
+        self._cluster.invalidations.written(key)
+        self._is_full = False
         return True
 
-    @contextlib.contextmanager
-    def _renewed(self, key: bytes, revision: int) -> Iterator[None]:
-        async def keep() -> None:
-            is_ours = True
-            while is_ours:
-                await asyncio.sleep(CLAIM_MS / 3000)
-                with contextlib.suppress(HoldfastError):
-                    is_ours = await renew(self._client, key, revision, CLAIM_MS)
+    def _not_taken(self, key: bytes, problem: HoldfastError) -> None:
+        if not is_outage(problem):
+            raise problem
+        self.obstacle = problem
+        if problem.reason is Reason.OUT_OF_SPACE and not self._is_full:
+            self._is_full = True
+            log.warning("%r cannot be cached: %s", key, problem)
 
-        task = asyncio.create_task(keep())
-        try:
-            yield
-        finally:
-            task.cancel()
+    # ---- writes that go on if their caller leaves ----
+
+    def _start(self, write: Coroutine[Any, Any, None], ticket: Ticket) -> asyncio.Task[None]:
+        task = self._shards.start(write)
+        self._client._home.finish_before_close(task, f"{ticket.wanted.key!r} is not cached")
+        return task
+
+    async def _wait_for(self, writes: dict[Ticket, asyncio.Task[None]]) -> None:
+        """Waits for each write until its shard is down. A silent shard shortens the wait for the next."""
+        for ticket, task in writes.items():
+            if not await self._shards.wait(ticket.wanted.key, task, self._settings.limit_s, is_write=True):
+                self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"

@@ -27,14 +27,13 @@ from holdfast.patterns import (
     _leases,
     cached,
 )  # fmt: skip
-from holdfast.patterns._cache import cached as _cached
-from holdfast.patterns._cache import loads as _loads
+from holdfast.patterns._cache import loads, markers, reader
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
 
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
-    monkeypatch.setattr(_cached, "REFRESH_SPREAD_S", 0)
+    monkeypatch.setattr(reader, "REFRESH_SPREAD_S", 0)
     monkeypatch.setattr(_leases, "PAUSE_S_MIN", 0)
 
 
@@ -60,7 +59,15 @@ class Database:
 
     def cache(self, **options):
         return Cached(
-            self.client, **{"prefix": "r/", "load": self.load, "ttl": 60, "stale_for": 600, **options}
+            self.client,
+            **{
+                "prefix": "r/",
+                "load": self.load,
+                "ttl": 60,
+                "stale_for": 600,
+                "cache_timeout": 30,
+                **options,
+            },
         )
 
     async def begin_load(self, cache):
@@ -158,7 +165,7 @@ def test_no_schedule_serves_a_row_from_before_a_finished_write(monkeypatch):
     """The same schedules find a store without a condition."""
     assert not any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))
     blindly = lambda self, key, _, data, ttl_ms: self._client.put(key, data, ttl_ms=ttl_ms)
-    monkeypatch.setattr(_loads.Loads, "_replace", blindly)
+    monkeypatch.setattr(loads.Loads, "_put", blindly)
     assert any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))
 
 
@@ -166,13 +173,13 @@ def test_no_schedule_serves_a_row_from_before_a_finished_write(monkeypatch):
 async def test_another_process_takes_over_from_one_that_died():
     """When its mark has expired."""
     db = Database()
-    dying = db.cache()
-    await db.begin_load(dying)
-    for task in dying._tasks:
-        task.cancel()
-    db.may_end.set()
-    db.client.advance(_loads.CLAIM_MS)
-    assert (await db.cache().get(1), db.loads) == ("old", 2)
+    await db.client.put("r/1", LOADING, ttl_ms=markers.CLAIM_MS)
+    waiting = asyncio.create_task(db.cache().get(1))
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert db.loads == 0
+    db.client.advance(markers.CLAIM_MS)
+    assert (await waiting, db.loads) == ("old", 1)
 
 
 @in_loop
@@ -196,7 +203,7 @@ async def test_only_probes_reach_a_database_that_is_down():
 @in_loop
 async def test_one_bad_row_does_not_stop_the_others():
     """Its breaker opens, and the error has the cause."""
-    cache = Cached(FakeClient(), prefix="r/", load=lambda key: 1 / key, ttl=60)
+    cache = Cached(FakeClient(), prefix="r/", load=lambda key: 1 / key, ttl=60, failures=(ArithmeticError,))
     for _ in range(5):
         with pytest.raises(LoadError, match="raised ZeroDivisionError"):
             await cache.get(0)
@@ -205,7 +212,7 @@ async def test_one_bad_row_does_not_stop_the_others():
     assert await cache.get(2) == 0.5
 
 
-@pytest.mark.parametrize("row", [{1}, float("nan"), b"bytes", "x" * 2**20], ids=type)
+@pytest.mark.parametrize("row", [object(), threading.Lock()], ids=type)
 @in_loop
 async def test_a_value_that_cannot_be_stored_is_refused(row):
     """No mark stays behind."""
@@ -230,7 +237,7 @@ async def test_nothing_is_kept_briefly_and_no_value_is_taken_for_a_mark(row):
 async def test_values_expire_at_different_times_and_are_refreshed_early():
     """Bytes of another serializer count as missing."""
     db = Database()
-    cache = db.cache(stale_for=0)
+    cache = db.cache(stale_for=0, refresh_ahead=0.2)
     await db.client.put("r/1", b"\xff")
     await cache.warm(range(50), rate=10**6)
     ttls = {item.key: item.ttl_ms async for item in db.client.scan()}
@@ -251,7 +258,7 @@ async def test_without_the_cluster_reads_go_on_and_invalidations_say_so():
     assert (await cache.fetch(1)).source == "loader"
     with pytest.raises(InvalidationError):
         await cache.invalidate(1)
-    db.client.advance(_loads.OUTAGE_MS)
+    await cache.settled()
     assert [(await cache.fetch(1)).source for _ in range(2)] == ["loader", "cluster"]
 
 
@@ -305,7 +312,7 @@ def test_the_decorator_tells_arguments_apart():
         {"ttl": 0},
         {"ttl": "1m"},
         {"prefix": ""},
-        {"load": None},
+        {"load": 1},
         {"jitter": 10},
         {"serializer": "json"},
         {"concurrency": 0},
@@ -449,17 +456,6 @@ async def test_exceptions_that_pass_are_answers():
 
 
 @in_loop
-async def test_a_row_that_cannot_be_stored_is_not_loaded_for_every_read():
-    """Its breaker opens."""
-    db = Database({1})
-    cache = db.cache()
-    for _ in range(20):
-        with pytest.raises(LoadError):
-            await cache.get(1)
-    assert db.loads == 5
-
-
-@in_loop
 async def test_a_store_may_read_its_own_cache():
     """It does not wait for its own place."""
     db, stored = Database(), []
@@ -493,8 +489,7 @@ async def test_no_caller_waits_for_a_cluster_that_is_known_to_hang(monkeypatch):
     """The read that finds out whether it is back runs in the background."""
     db = Database()
     cache = db.cache()
-    db.client.fail_next("get", Reason.NO_QUORUM)
+    db.client.fail_next("get", Reason.NO_QUORUM, times=10**6)
     await cache.get(1)
-    db.client.advance(_loads.OUTAGE_MS)
     monkeypatch.setattr(db.client.backend, "_carry_out", lambda *_: asyncio.Event().wait())
-    assert await asyncio.wait_for(cache.get(1), 20) == "old"
+    assert await asyncio.wait_for(cache.get(1), 4) == "old"

@@ -1,0 +1,150 @@
+"""Runs the load of a turn, and hands its result to `Loads`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections import Counter
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._cache import metrics
+from holdfast.patterns._cache.loader import (
+    Loader,
+    Packer,
+    call_in_thread,
+    enclosing,
+    is_async,
+    logged_cleanup,
+    runs_in_caller,
+)
+from holdfast.patterns._cache.loads import Loads
+from holdfast.patterns._cache.settings import Settings
+from holdfast.patterns._cache.turns import Turn
+from holdfast.patterns._errors import LoadTimeoutError
+from holdfast.patterns._outages.callers import Caller, ThreadCaller
+
+T = TypeVar("T")
+
+
+class Filler:
+    """See the module docstring. One for each cache."""
+
+    def __init__(self, settings: Settings, counts: Counter[str]) -> None:
+        self.packer = Packer(settings)
+        self._settings, self._counts = settings, counts
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def spawn(self, caller: Caller, work: Coroutine[Any, Any, T], loss: str) -> asyncio.Task[T]:
+        """Starts a task that goes on after its caller has left. loss: if the client closes before its end."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        home = caller.cluster.client._home
+        if home.loop is task.get_loop():
+            home.finish_before_close(task, loss)
+        return task
+
+    async def settled(self) -> None:
+        """Waits for those tasks."""
+        while tasks := [task for task in list(self._tasks) if task.get_loop() is asyncio.get_running_loop()]:
+            await asyncio.wait(tasks)
+
+    async def fill(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
+        """Loads the turn's own tickets and ends it. Raises LoadError, and the exceptions that pass."""
+        if runs_in_caller(caller, loader.function, self._settings):
+            await self._fill_here(caller, loads, turn, loader)
+        else:
+            await caller.in_background(self._fill_beside(caller.background, loads, turn, loader))
+        if turn.answer is not None:
+            raise turn.answer
+        if turn.problem is not None:
+            raise turn.problem
+
+    async def _fill_beside(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
+        """A thread cannot be stopped. So its load goes on when the caller leaves, and its value is stored."""
+        key, turn.is_detached = turn.mine[0].wanted.key, True
+        task = self.spawn(caller, self._fill_here(caller, loads, turn, loader), f"{key!r} is not cached")
+        task.add_done_callback(lambda _: caller.soon(lambda: loads.end(turn)))
+        try:
+            await asyncio.wait([task], timeout=self._settings.timeout_s)
+        finally:
+            turn.is_left = not task.done()
+            if turn.is_left and turn.is_awaiting:
+                task.cancel()
+        if task.done():
+            task.result()
+        elif not turn.is_loaded:
+            late = self._late(key)
+            caller.soon(lambda: loads.overdue(turn, late))
+            raise late
+
+    def _late(self, key: bytes) -> LoadTimeoutError:
+        return LoadTimeoutError(f"the load of {key!r} took more than {self._settings.timeout_s:g} s")
+
+    async def _fill_here(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
+        settings, began_ms = self._settings, elapsed_ms()
+        keys = frozenset(ticket.wanted.key for ticket in turn.mine)
+        with transactions.view(loader.arguments) as view, enclosing(settings.prefix, keys):
+            try:
+                await self._produce(caller, turn, loader)
+            except Exception as problem:  # noqa: BLE001 - `fill` raises it
+                turn.problem, turn.answer = problem, loader.answer_to(problem, min(keys), settings)
+            turn.since_ms = min(turn.since_ms, view.since_ms)
+            turn.is_private |= view.has_written
+        turn.is_loaded = turn.problem is None
+        self._counts["loads"] += len(keys) * turn.is_loaded
+        metrics.loaded(settings.prefix, began_ms, has_raised=not turn.is_loaded)
+        await caller.run(loads.finish(turn))
+
+    async def _produce(self, caller: Caller, turn: Turn, loader: Loader) -> None:
+        """Calls the function, and serializes its result in the same thread: that may query the database."""
+        tickets = turn.mine
+        wanted = [ticket.wanted for ticket in tickets]
+
+        def pack(result: Any) -> None:
+            for ticket, value in zip(tickets, loader.values_of(result, wanted, prefix), strict=True):
+                ticket.value, ticket.entry, ticket.ttl_ms = self.packer.prepare(
+                    ticket.wanted, value, loader.codec, loader.ttl, ticket.tags
+                )
+
+        def call() -> Awaitable[Any] | None:
+            result = loader.call(wanted)
+            if inspect.isawaitable(result):
+                return result
+            pack(result)
+            return None
+
+        prefix, cleanup = self._settings.prefix, self._settings.cleanup
+        is_thread = isinstance(caller, ThreadCaller)
+        pending = call() if is_thread or is_async(loader.function) else await call_in_thread(call, cleanup)
+        if pending is None:
+            return
+        if is_thread:  # a plain function has returned a coroutine
+            pack(await caller.run(self._awaited(pending, turn, wanted[0].key)))
+            return
+        try:
+            pack(await self._awaited(pending, turn, wanted[0].key))
+        finally:
+            if turn.is_refresh and cleanup is not None:
+                with logged_cleanup():
+                    if inspect.isawaitable(cleaning := cleanup()):
+                        await cleaning
+
+    async def _awaited(self, pending: Awaitable[Any], turn: Turn, key: bytes) -> Any:
+        if turn.is_left:
+            getattr(pending, "close", lambda: None)()
+            raise asyncio.CancelledError
+        turn.is_awaiting = True
+        try:
+            async with asyncio.timeout(self._settings.timeout_s) as limit:
+                return await pending
+        except TimeoutError:
+            if limit.expired():
+                raise self._late(key) from None
+            raise
+        finally:
+            turn.is_awaiting = False

@@ -1,0 +1,171 @@
+"""Calls a user's function: as part of the caller's call if possible, else in a thread of its own."""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Literal, NamedTuple
+
+from holdfast._shared.cached_values import ABSENT
+from holdfast._shared.threads import Threads
+from holdfast.keys import VALUE_BYTES_MAX
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._arguments import full_key
+from holdfast.patterns._cache.entries import Entry, Wanted
+from holdfast.patterns._cache.settings import Settings, Ttl, fresh_ms
+from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError
+from holdfast.patterns._outages.callers import Caller, ThreadCaller
+from holdfast.patterns._outages.shards import log
+from holdfast.patterns._values.codec import Codec
+
+_enclosing: contextvars.ContextVar[tuple[tuple[bytes, frozenset[bytes]], ...]] = contextvars.ContextVar(
+    "holdfast_loading", default=()
+)
+
+
+@contextmanager
+def enclosing(prefix: bytes, keys: frozenset[bytes]) -> Iterator[None]:
+    """Marks the code that a cache's `load` or `store` runs. It must not wait for its own claim or slot."""
+    token = _enclosing.set((*_enclosing.get(), (prefix, keys)))
+    try:
+        yield
+    finally:
+        _enclosing.reset(token)
+
+
+def enclosing_keys(prefix: bytes) -> list[frozenset[bytes]]:
+    """The keys of each such block of this cache around the current code."""
+    return [keys for known, keys in _enclosing.get() if known == prefix]
+
+
+def leave_caller() -> None:
+    """Separates a task in the background from the call that has started it."""
+    _enclosing.set(())
+    transactions.leave()
+
+
+def is_async(function: object) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def runs_in_caller(caller: Caller, function: object, settings: Settings) -> bool:
+    """A plain function would stop an event loop, and a thread cannot leave one that is late."""
+    if isinstance(caller, ThreadCaller):
+        return not is_async(function) and settings.timeout_s is None
+    return is_async(function)
+
+
+async def call_in_thread(call: Callable[[], Any], cleanup: Callable[[], object] | None) -> Any:
+    """Returns what `call` returns, also if that is awaitable. A new thread has no old transaction."""
+
+    def job() -> tuple[Any]:
+        try:
+            return (call(),)
+        finally:
+            if cleanup is not None and not is_async(cleanup):
+                with logged_cleanup():
+                    cleanup()
+            transactions.end_thread()
+
+    return (await Threads(idle_s=0).call(job))[0]
+
+
+@contextmanager
+def logged_cleanup() -> Iterator[None]:
+    try:
+        yield
+    except Exception:  # noqa: BLE001 - it must not hide the result
+        log.exception("`cleanup` has failed")
+
+
+class Loader(NamedTuple):
+    """How one call gets its missing values.
+
+    Attributes:
+        kind: what the function is called with: a key, a list of keys, or `args` and `kwargs`. The last kind
+            is the caller's own function, whose exceptions are neither wrapped nor shared with other callers.
+        ttl: of this call; None: that of the cache.
+        copied: returns the loader for a refresh, which runs after the call has returned.
+    """
+
+    function: Callable[..., Any]
+    kind: Literal["key", "keys", "call"]
+    codec: Codec
+    args: tuple[Any, ...] = ()
+    kwargs: Mapping[str, Any] = {}
+    ttl: Ttl = None
+    copied: Callable[[], Loader] | None = None
+
+    @property
+    def arguments(self) -> tuple[object, ...]:
+        """Where a database session may be."""
+        return (self.function, *self.args, *self.kwargs.values())
+
+    def call(self, wanted: list[Wanted]) -> Any:
+        if self.kind == "call":
+            return self.function(*self.args, **self.kwargs)
+        return self.function([each.name for each in wanted] if self.kind == "keys" else wanted[0].name)
+
+    def answer_to(self, problem: Exception, key: bytes, settings: Settings) -> Exception | None:
+        """What all callers of the key get if the function raises. None: the exception is for one caller."""
+        if isinstance(problem, settings.passes):
+            return problem
+        if self.kind == "call":
+            return None
+        if isinstance(problem, BadValueError | LoadTimeoutError):
+            return problem
+        wrapped = LoadError(f"the load of {key!r} raised {problem!r}")
+        wrapped.__cause__ = problem
+        return wrapped
+
+    def values_of(self, result: Any, wanted: list[Wanted], prefix: bytes) -> list[Any]:
+        if self.kind != "keys":
+            return [result]
+        if not isinstance(result, Mapping):
+            raise TypeError(
+                f"`load_many` must return a dict from keys to values, not {type(result).__name__}"
+            )
+        by_key = {full_key(prefix, name): value for name, value in result.items()}
+        return [by_key.get(each.key) for each in wanted]
+
+
+class Prepared(NamedTuple):
+    """What the caller gets, the entry for others, and its time to live; 0: it is not stored."""
+
+    value: Any
+    entry: Entry | None
+    ttl_ms: int
+
+
+class Packer:
+    """Makes the entries of one cache."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._has_warned = False
+
+    def prepare(
+        self, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl, tags: Mapping[str, str]
+    ) -> Prepared:
+        """Raises BadValueError, and what a function for the `ttl` raises."""
+        data, value = codec.encode(value, wanted.key)
+        if data is None:
+            return Prepared(value, None, 0)
+        ttl = self._settings.ttl_of if ttl is None else ttl
+        own_ms = None
+        if ttl is not None and not (callable(ttl) and data == ABSENT):
+            own_ms = fresh_ms(ttl(value) if callable(ttl) else ttl)
+        entry = Entry(data, own_ms or 0, tags, wanted.shape)
+        is_stored = own_ms != 0 and self._fits(wanted.key, entry)
+        return Prepared(value, entry, entry.lifetime_ms(wanted.key, self._settings) if is_stored else 0)
+
+    def _fits(self, key: bytes, entry: Entry) -> bool:
+        size = len(entry.packed())
+        if size > VALUE_BYTES_MAX and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "%r is not cached: it has %d bytes, at most %d; cache its parts", key, size, VALUE_BYTES_MAX
+            )
+        return size <= VALUE_BYTES_MAX

@@ -1,0 +1,56 @@
+"""The marker LOADING, which stands in a key while it has no value.
+
+With a short time to live it is a *claim*: a process is loading the key, and renews the marker. With a long
+one it is a *placeholder*: nobody is. Both prove that the key was not invalidated since they were written. A
+caller whose transaction is older than the marker may have read an old row, so it stores nothing and leaves a
+placeholder. The next transaction begins after it, and can store.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from typing import Final
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.cached_values import LOADING
+from holdfast.types import Reading
+
+CLAIM_MS: Final = 3000
+"""If a process dies during a load, another one takes over after this time."""
+PLACEHOLDER_MS: Final = 3_600_000
+REMEMBERED_MAX: Final = 10_000
+
+
+def is_claim(reading: Reading | None) -> bool:
+    return reading is not None and reading.value == LOADING and 0 < reading.ttl_ms <= 2 * CLAIM_MS
+
+
+def is_placeholder(reading: Reading) -> bool:
+    return reading.value == LOADING and not is_claim(reading)
+
+
+def placeholder_ms(unchanged_ms: float) -> int:
+    """The time to live for a placeholder, from which others can tell since when the key is unchanged."""
+    age_ms = 0 if unchanged_ms == math.inf else int(elapsed_ms() - unchanged_ms)
+    return PLACEHOLDER_MS - min(age_ms, PLACEHOLDER_MS // 2)
+
+
+class Ages:
+    """Knows since when keys have had their revision."""
+
+    def __init__(self) -> None:
+        self._seen: OrderedDict[tuple[bytes, int], float] = OrderedDict()
+
+    def saw(self, key: bytes, revision: int, age_ms: int = 0) -> float:
+        """Returns the earliest time at which the key is known to have had this revision."""
+        since_ms = min(elapsed_ms() - age_ms, self._seen.get((key, revision), math.inf))
+        self._seen[key, revision] = since_ms
+        if len(self._seen) > REMEMBERED_MAX:
+            self._seen.popitem(last=False)
+        return since_ms
+
+    def read(self, key: bytes, reading: Reading, full_ttl_ms: int) -> float:
+        """As `saw`, for a key that was written with this time to live."""
+        age_ms = full_ttl_ms - reading.ttl_ms - 1 if reading.ttl_ms else 0
+        return self.saw(key, reading.revision, max(0, age_ms))

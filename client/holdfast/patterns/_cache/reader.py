@@ -1,0 +1,258 @@
+"""Answers reads: from the cluster, from a load of the caller's own, or from one that it has waited for.
+
+It runs in the caller's thread or task, and so do the serializer and the user's functions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import itertools
+import math
+import random
+from collections import Counter, OrderedDict
+from collections.abc import Sequence
+from typing import Any, Final
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.cached_values import ABSENT
+from holdfast.errors import HoldfastError
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._cache import metrics, tags
+from holdfast.patterns._cache.entries import Entry, Fetched, Wanted, entry_of
+from holdfast.patterns._cache.filler import Filler
+from holdfast.patterns._cache.loader import Loader, enclosing_keys, leave_caller
+from holdfast.patterns._cache.loads import Loads
+from holdfast.patterns._cache.markers import CLAIM_MS
+from holdfast.patterns._cache.settings import WAIT_S, Settings
+from holdfast.patterns._cache.turns import Ticket, Turn
+from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
+from holdfast.patterns._outages.callers import Caller
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.shards import log
+from holdfast.types import Reading
+
+REFRESHES_MAX: Final = 1000  # keys at a time; further stale values wait for a later read
+REFRESH_SPREAD_S: Final = 0.5  # spreads the lease requests of processes that see the same stale value
+CLIENTS_MAX: Final = 8  # that a function for the client may return in turn
+
+Found = dict[bytes, Fetched[Any]]
+Readings = dict[Wanted, Reading | None]
+
+
+class Reader:
+    """See the module docstring. One for each cache."""
+
+    def __init__(self, settings: Settings, counts: Counter[str], filler: Filler) -> None:
+        self._settings, self._counts, self._filler = settings, counts, filler
+        self._refreshing: set[bytes] = set()
+        self._tried: OrderedDict[tuple[bytes, int], float] = OrderedDict()  # earliest time of a new refresh
+
+        @functools.lru_cache(CLIENTS_MAX)
+        def loads_of(cluster: Cluster) -> Loads:
+            return Loads(cluster, settings, counts)
+
+        self.loads_of = loads_of
+
+    async def fetch(self, caller: Caller, wanted: Wanted, loader: Loader) -> Fetched[Any]:
+        """One value. A plain hit takes the short way."""
+        settings, began_ms, reading = self._settings, elapsed_ms(), None
+        if not transactions.invalidated(wanted.key, loader.arguments):
+            reading = await caller.read(wanted.key, settings.bound_ms, settings.limit_s)
+            entry = entry_of(reading)
+            is_plain = reading and entry and not entry.tags and not self._is_due(wanted.key, reading, entry)
+            if is_plain and reading and entry and (hit := self._hit(wanted, reading, entry, loader)):
+                return self._counted(hit, began_ms)
+        return (await self.resolve(caller, {wanted: reading}, loader, began_ms))[wanted.key]
+
+    async def read(
+        self, caller: Caller, wanted: Sequence[Wanted], loader: Loader, *, is_first: bool
+    ) -> Readings:
+        """is_first: later reads of a call decide who loads, so they are linearizable."""
+        asked = [each for each in wanted if not transactions.invalidated(each.key, loader.arguments)]
+        found = await self._read_keys(caller, [each.key for each in asked], is_first)
+        return dict.fromkeys(wanted) | dict(zip(asked, found, strict=True))
+
+    async def _read_keys(self, caller: Caller, keys: list[bytes], is_first: bool) -> list[Reading | None]:
+        bound_ms, limit_s = self._settings.bound_ms if is_first else None, self._settings.limit_s
+        if len(keys) <= 1:
+            return [await caller.read(key, bound_ms, limit_s) for key in keys]
+        return await caller.run(caller.cluster.read_many(keys, bound_ms, limit_s))
+
+    async def resolve(self, caller: Caller, readings: Readings, loader: Loader, began_ms: float) -> Found:
+        """The values for these readings. Loads the missing ones in one call, or waits for who does."""
+        found: Found = {}
+        limit_s = self._settings.timeout_s
+        wait_s = WAIT_S if limit_s is None else 2 * limit_s + 2 * CLAIM_MS / 1000
+        for attempt in itertools.count():
+            found |= await self.hits(caller, readings, loader, began_ms, is_first=not attempt)
+            tickets = [Ticket(each, reading) for each, reading in readings.items() if each.key not in found]
+            if not tickets:
+                break
+            left_s = wait_s - (elapsed_ms() - began_ms) / 1000
+            if left_s <= 0 and limit_s is not None:
+                raise LoadTimeoutError(f"others have been loading {tickets[0].wanted.key!r} for too long")
+            turn = self._turn(tickets, loader)
+            turn.attempt, turn.is_overdue = attempt, left_s <= 0
+            found |= await self._take(caller, turn, loader, began_ms, left_s if left_s > 0 else wait_s)
+            if not (missing := [each for each in readings if each.key not in found]):
+                break
+            readings = await self.read(caller, missing, loader, is_first=False)
+        return found
+
+    # ---- hits ----
+
+    async def hits(
+        self, caller: Caller, readings: Readings, loader: Loader, began_ms: float, *, is_first: bool = True
+    ) -> Found:
+        """The readings that can be served. Starts the refreshes that are due."""
+        entries = {each: entry for each, reading in readings.items() if (entry := entry_of(reading))}
+        names = list({tag for entry in entries.values() for tag in entry.tags})
+        asked = [tag for tag in names if not transactions.invalidated(tags.key_of(tag), loader.arguments)]
+        current = await self._read_keys(caller, [*map(tags.key_of, asked)], is_first)
+        versions = dict(zip(asked, map(tags.version_of, current), strict=True))
+        found, due = {}, []
+        for wanted, entry in entries.items():
+            reading = readings[wanted]
+            if reading is None or any(versions.get(tag) != known for tag, known in entry.tags.items()):
+                continue
+            if (hit := self._hit(wanted, reading, entry, loader)) is None:
+                continue
+            if self._is_due(wanted.key, reading, entry):
+                if self._can_refresh(loader):
+                    due.append(Ticket(wanted._replace(tags=(*entry.tags,)), reading))
+                elif hit.stale:
+                    continue
+            found[wanted.key] = self._counted(hit, began_ms)
+        if due := [ticket for ticket in due if self._may_refresh(caller, ticket)]:
+            copied = loader.copied() if loader.copied else loader
+            await caller.in_background(self._start_refresh(caller.background, due, copied))
+        return found
+
+    def _hit(self, wanted: Wanted, reading: Reading, entry: Entry, loader: Loader) -> Fetched[Any] | None:
+        """None: the entry is not for this call, or cannot be decoded."""
+        if not entry.fits(wanted):
+            return None
+        try:
+            value = loader.codec.decode(entry.data)
+        except Exception:  # noqa: BLE001 - a serializer may raise anything
+            return None
+        left_ms = reading.ttl_ms
+        age_s = max(0, entry.lifetime_ms(wanted.key, self._settings) - left_ms) / 1000 if left_ms else 0.0
+        is_stale = entry.data != ABSENT and left_ms <= self._settings.stale_ms
+        return Fetched(value, "memory" if reading.served.path == "memory" else "cluster", age_s, is_stale)
+
+    def _counted(self, fetched: Fetched[Any], began_ms: float) -> Fetched[Any]:
+        self._counts[fetched.source] += 1
+        self._counts["stale"] += fetched.stale
+        metrics.answered(self._settings.prefix, fetched, began_ms)
+        return fetched
+
+    # ---- misses ----
+
+    def _turn(self, tickets: list[Ticket], loader: Loader) -> Turn:
+        """Waiting for a slot could deadlock a caller that holds one already, or a database connection."""
+        enclosing = enclosing_keys(self._settings.prefix)
+        is_recursive = any(ticket.wanted.key in keys for keys in enclosing for ticket in tickets)
+        with transactions.view(loader.arguments) as view:
+            since_ms, has_written = view.since_ms, view.has_written
+        needs_slot = not (enclosing or has_written or since_ms < math.inf)
+        return Turn(tickets, since_ms=since_ms, is_private=has_written or is_recursive, needs_slot=needs_slot)
+
+    async def _take(
+        self, caller: Caller, turn: Turn, loader: Loader, began_ms: float, wait_s: float
+    ) -> Found:
+        """Loads its own tickets before it waits for the others, so two batches never wait for each other."""
+        loads = self.loads_of(caller.cluster)
+        try:
+            await caller.run(loads.claim(turn))
+            if turn.mine:
+                await self._filler.fill(caller, loads, turn, loader)
+        finally:
+            if not (turn.is_ended or turn.is_detached):
+                caller.soon(lambda: loads.end(turn))
+        values = {ticket.wanted.key: ticket.value for ticket in turn.mine}
+        if len(values) < len(turn.tickets):
+            await caller.run(loads.wait(turn, wait_s))
+            for ticket in turn.tickets:
+                values.update(_shared_value(ticket, loader, began_ms, self._settings))
+        return {
+            key: self._counted(Fetched(value, "loader", 0.0, False), began_ms)
+            for key, value in values.items()
+        }
+
+    # ---- refreshing in the background ----
+
+    def _is_due(self, key: bytes, reading: Reading, entry: Entry) -> bool:
+        settings = self._settings
+        ahead_ms = settings.ahead and settings.ahead * entry.fresh_ms(key, settings)
+        return reading.ttl_ms <= settings.stale_ms + ahead_ms and entry.data != ABSENT
+
+    def _can_refresh(self, loader: Loader) -> bool:
+        """If not, a stale value counts as missing. A session among the arguments is its caller's alone."""
+        if not self._settings.refreshes:
+            return False
+        with transactions.view((*loader.args, *loader.kwargs.values())) as view:
+            return not view.is_in_arguments
+
+    def _may_refresh(self, caller: Caller, ticket: Ticket) -> bool:
+        assert ticket.seen is not None
+        key, cluster = ticket.wanted.key, caller.cluster
+        source = self.loads_of(cluster).source
+        return (
+            key not in self._refreshing
+            and len(self._refreshing) < REFRESHES_MAX
+            and cluster.client._backend.clock_ms() >= self._tried.get((key, ticket.seen.revision), 0)
+            and not (source.slots and source.slots.locked())  # callers that have no value come first
+            and not (source.refusal(key) or cluster.shards.is_down(key))
+        )
+
+    async def _start_refresh(self, caller: Caller, due: list[Ticket], loader: Loader) -> None:
+        due = [ticket for ticket in due if ticket.wanted.key not in self._refreshing]
+        for tickets in [due] if due and loader.kind == "keys" else ([ticket] for ticket in due):
+            tried = [(ticket.wanted.key, ticket.seen.revision) for ticket in tickets if ticket.seen]
+            self._refreshing.update(key for key, _ in tried)
+            task = self._filler.spawn(
+                caller, self._refresh(caller, tickets, loader), f"{tried[0][0]!r} stays stale"
+            )
+            task.add_done_callback(functools.partial(self._refreshed, caller.cluster, tried))
+
+    def _refreshed(self, cluster: Cluster, tried: list[tuple[bytes, int]], _: object) -> None:
+        for key, revision in tried:
+            self._refreshing.discard(key)
+            self._tried[key, revision] = cluster.client._backend.clock_ms() + CLAIM_MS / 3
+            if len(self._tried) > 10 * REFRESHES_MAX:
+                self._tried.popitem(last=False)
+
+    async def _refresh(self, caller: Caller, tickets: list[Ticket], loader: Loader) -> None:
+        leave_caller()
+        loads, turn, first = self.loads_of(caller.cluster), Turn(tickets, is_refresh=True), tickets[0]
+        assert first.seen is not None
+        spread_s = min(REFRESH_SPREAD_S, first.seen.ttl_ms / 4000, self._settings.ttl_ms / 10_000)
+        try:
+            await asyncio.sleep(spread_s * random.uniform(0.5, 1))
+            await caller.run(loads.claim_refresh(turn))
+            if turn.tickets:
+                await self._filler.fill(caller, loads, turn, loader)
+        except Exception as problem:  # noqa: BLE001 - the function may raise anything
+            is_expected = isinstance(problem, (CircuitOpenError, HoldfastError, *self._settings.passes))
+            why = problem if isinstance(problem, LoadError) else f"its function raised {problem!r}"
+            (log.debug if is_expected else log.warning)("%r was not refreshed: %s", first.wanted.key, why)
+        finally:
+            if not turn.is_detached:
+                caller.soon(lambda: loads.end(turn))
+
+
+def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Settings) -> dict[bytes, Any]:
+    """The value of the load that the ticket has waited for, if the caller may have it. Raises its failure."""
+    shared, seen = ticket.shared, ticket.seen
+    # A load that began before this call may lack a write that has ended since.
+    if shared is None or not (shared.current_ms > began_ms or (seen and seen.revision == shared.mark)):
+        return {}
+    if isinstance(shared.found, Exception):
+        if loader.kind != "call" or isinstance(shared.found, (LoadTimeoutError, *settings.passes)):
+            raise shared.found
+        return {}
+    if shared.found.shape != ticket.wanted.shape:
+        return {}
+    return {ticket.wanted.key: loader.codec.decode(shared.found.data)}

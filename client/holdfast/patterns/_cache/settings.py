@@ -1,0 +1,114 @@
+"""The options of a cache, checked once."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Iterable
+from datetime import timedelta
+from typing import Any, Final, TypedDict
+
+from holdfast._shared.protocol.argument_types import invalid, real, wrong_type
+from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
+from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, name_of
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
+
+Ttl = Seconds | None | Callable[[Any], Seconds | None]
+Tags = Callable[..., Iterable[Key]]
+Exceptions = tuple[type[Exception], ...]
+
+FOR_EVER_MS: Final = TTL_MS_MAX // 4  # a value without any time to live counts as stale
+NEGATIVE_MS: Final = 5000
+REFRESH_AHEAD: Final = 0.2
+WAIT_S: Final = 30.0  # for the loads of others, without `load_timeout`
+
+
+class Options(TypedDict, total=False):
+    """The optional arguments that `Cached`, `BlockingCached` and `@cached` share."""
+
+    stale_for: Seconds
+    negative_ttl: Seconds | None
+    serializer: Any
+    bound_ms: int | None
+    refresh_ahead: float | None
+    jitter: float
+    load_timeout: Seconds | None
+    concurrency: int | None
+    breaker_failures: int
+    breaker_pause: Seconds
+    passes: Exceptions
+    failures: Exceptions
+    tags: Tags | None
+    cleanup: Callable[[], object] | None
+    cache_timeout: Seconds
+    confirm_invalidations: bool
+
+
+def check_function(function: object, field: str) -> None:
+    if not callable(function):
+        raise wrong_type(field, "a function", function)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise invalid(field, "has a `yield`, so calling it would not run it")
+
+
+def fresh_ms(ttl: Seconds | None, field: str = "ttl") -> int:
+    """The `ttl` of one call or result. 0: it is too short to cache the value."""
+    if ttl is None:
+        return FOR_EVER_MS
+    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    ms = 1000 * (seconds if seconds == math.inf else real(seconds, field))
+    return 0 if ms < TTL_MS_MIN else round(min(ms, FOR_EVER_MS))
+
+
+def _share(given: float, field: str) -> float:
+    if not 0 <= real(given, field) < 1:
+        raise invalid(field, f"is a share of ttl, from 0 to below 1, not {given}")
+    return given
+
+
+def _exceptions(given: Exceptions, field: str) -> Exceptions:
+    if not (
+        isinstance(given, tuple) and all(isinstance(e, type) and issubclass(e, Exception) for e in given)
+    ):
+        raise wrong_type(field, "a tuple of exception classes, such as (KeyError,)", given)
+    return given
+
+
+class Settings:
+    """See `Cached` for the meaning of each. Raises InvalidError.
+
+    Attributes:
+        ttl_ms: that of entries which do not name their own.
+        ttl_of: the `ttl` if it is a function of the result.
+    """
+
+    def __init__(self, prefix: str | bytes, ttl: Ttl, options: Options) -> None:
+        self.prefix = name_of(prefix, "prefix")
+        self.ttl_of = ttl if callable(ttl) else None
+        self.ttl_ms = (
+            FOR_EVER_MS if ttl is None or callable(ttl) or ttl == math.inf else duration_ms(ttl, "ttl")
+        )
+        self.stale_ms = duration_ms(options.get("stale_for", 0), "stale_for", or_zero=True)
+        negative = options.get("negative_ttl")
+        self.negative_ms = None if negative is None else duration_ms(negative, "negative_ttl", or_zero=True)
+        self.jitter = _share(options.get("jitter", 0.1), "jitter")
+        ahead = options.get("refresh_ahead")
+        self.ahead = REFRESH_AHEAD * bool(self.stale_ms) if ahead is None else _share(ahead, "refresh_ahead")
+        self.refreshes = bool(self.stale_ms or self.ahead)
+        bound_ms = options.get("bound_ms")
+        self.bound_ms = None if bound_ms is None else count(bound_ms, "bound_ms", BOUND_MS_MAX)
+        self.limit_s = duration_ms(options.get("cache_timeout", CACHE_TIMEOUT_S), "cache_timeout") / 1000
+        self.confirms = options.get("confirm_invalidations", True)
+
+        timeout = options.get("load_timeout")
+        self.timeout_s = None if timeout is None else duration_ms(timeout, "load_timeout") / 1000
+        concurrency = options.get("concurrency")
+        self.concurrency = None if concurrency is None else count(concurrency, "concurrency", 10_000)
+        self.breaker_failures = count(options.get("breaker_failures", 5), "breaker_failures", 10_000)
+        self.breaker_pause_ms = duration_ms(options.get("breaker_pause", 5), "breaker_pause")
+        self.passes = _exceptions(options.get("passes", ()), "passes")
+        self.failures = _exceptions(options.get("failures", ()), "failures")
+        self.tags, self.cleanup = options.get("tags"), options.get("cleanup")
+        for field, function in (("tags", self.tags), ("cleanup", self.cleanup)):
+            if function is not None and not callable(function):
+                raise wrong_type(field, "a function", function)

@@ -1,0 +1,141 @@
+"""Changes what is cached: sets and invalidates keys, and writes through to the database."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any, Final
+
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._cache import switch, tags
+from holdfast.patterns._cache.entries import Wanted
+from holdfast.patterns._cache.filler import Filler
+from holdfast.patterns._cache.loader import (
+    call_in_thread,
+    enclosing,
+    enclosing_keys,
+    is_async,
+    runs_in_caller,
+)
+from holdfast.patterns._cache.settings import Settings, Ttl
+from holdfast.patterns._cache.source import Source
+from holdfast.patterns._errors import StoreError, noted_on
+from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
+from holdfast.patterns._outages.invalidations import Scope
+from holdfast.patterns._values.codec import Codec
+
+COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled lands within this time
+
+
+class Writer:
+    """See the module docstring. One for each cache."""
+
+    def __init__(self, settings: Settings, filler: Filler) -> None:
+        self._settings, self._filler = settings, filler
+
+    async def invalidate(self, caller: Caller, scope: Scope, arguments: Iterable[object] = ()) -> None:
+        """Deletes keys now, and again when the caller's transaction commits. Raises InvalidationError."""
+        must_confirm = self._settings.confirms and not switch.is_off()
+        transactions.repeat_at_commit(scope.covers, partial(self._at_commit, caller, scope), arguments)
+        await caller.call(partial(self._begin, caller, scope, must_confirm))
+
+    def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[bool]:
+        return caller.cluster.invalidations.invalidate(
+            scope, self._settings.limit_s, must_confirm=must_confirm
+        )
+
+    def _at_commit(self, caller: Caller, scope: Scope) -> Awaitable[None] | None:
+        """It may run in any thread, so it does not wait as the caller that has registered it would."""
+        return from_anywhere(caller.cluster, partial(self._begin, caller, scope, False))
+
+    async def after_block(self, caller: Caller, scope: Scope, problem: BaseException | None) -> None:
+        """Invalidates after code that writes to the database. If it raised, it may still have committed."""
+        if problem is None:
+            await self.invalidate(caller, scope)
+            return
+        if isinstance(problem, asyncio.CancelledError):
+            caller.soon(lambda: caller.cluster.later(COMMIT_S, scope))
+        with noted_on(problem):
+            await self.invalidate(caller, scope)
+
+    async def set(self, caller: Caller, wanted: Wanted, value: Any, codec: Codec, ttl: Ttl) -> None:
+        """Stores a value. Whatever prevents that, the old value goes. Raises BadValueError."""
+        settings, cluster = self._settings, caller.cluster
+        scope, is_stored = Scope(settings.prefix, frozenset([wanted.key])), False
+        with transactions.view() as view:
+            may_store = not (view.has_written or switch.is_off())
+        try:
+            found = (
+                await caller.run(tags.prepare(cluster, wanted.tags, settings.limit_s)) if wanted.tags else {}
+            )
+            versions = {tag: tags.version_of(reading) or "" for tag, reading in found.items()}
+            _, entry, ttl_ms = self._filler.packer.prepare(wanted, value, codec, ttl, versions)
+            if may_store and entry is not None and ttl_ms and len(versions) == len(wanted.tags):
+                put = partial(cluster.client.put, wanted.key, entry.packed(), ttl_ms=ttl_ms)
+                is_stored = True  # or `write` invalidates it
+                await caller.run(cluster.write(settings.prefix, wanted.key, put, settings.limit_s))
+        finally:
+            if not is_stored:
+                transactions.repeat_at_commit(scope.covers, partial(self._at_commit, caller, scope))
+                await caller.call(partial(self._begin, caller, scope, False))
+
+    # ---- writing through ----
+
+    async def write(self, caller: Caller, source: Source, key: bytes, store: partial[Any]) -> None:
+        """Calls `store`, then invalidates the key. Raises StoreError, InvalidationError."""
+        if runs_in_caller(caller, store.func, self._settings) and self._settings.timeout_s is None:
+            await self._write_here(caller, source, key, store, lambda: None)
+        else:
+            await caller.in_background(self._write_beside(caller.background, source, key, store))
+
+    async def _write_beside(self, caller: Caller, source: Source, key: bytes, store: partial[Any]) -> None:
+        """A store that is late is not cancelled: it may still commit, and must be followed by its delete."""
+        steps = asyncio.Semaphore(0)
+        work = self._write_here(caller, source, key, store, steps.release)
+        task = self._filler.spawn(caller, work, f"{key!r} may stay outdated, as its store has not ended")
+        for _ in range(2):  # it may end without a store
+            task.add_done_callback(lambda _: steps.release())
+        await steps.acquire()
+        try:
+            await asyncio.wait_for(steps.acquire(), self._settings.timeout_s)
+        except TimeoutError:
+            raise StoreError(f"the store of {key!r} took more than {self._settings.timeout_s:g} s") from None
+        await asyncio.shield(task)
+
+    async def _write_here(
+        self, caller: Caller, source: Source, key: bytes, store: partial[Any], step: Callable[[], None]
+    ) -> None:
+        """step: called before and after the store."""
+        prefix, slots = self._settings.prefix, source.slots
+        with transactions.view() as view:
+            if enclosing_keys(prefix) or view.has_written or view.since_ms < math.inf:
+                slots = None  # as for a load
+        if slots is not None and not await caller.run(source.take_slot()):
+            message = f"the store of {key!r} was not called: it waited {source.slot_wait_s:g} s for others"
+            raise StoreError(f"{message}, see `concurrency`")
+        scope = Scope(prefix, frozenset([key]))
+        try:
+            try:
+                step()
+                with enclosing(prefix, frozenset()):
+                    await self._call(caller, store)
+            except Exception as problem:
+                raise StoreError(f"the store of {key!r} raised {problem!r}") from problem
+            finally:
+                step()
+                if slots is not None:
+                    caller.soon(slots.release)
+        except BaseException as problem:
+            await self.after_block(caller, scope, problem)
+            raise
+        await self.after_block(caller, scope, None)
+
+    async def _call(self, caller: Caller, store: partial[Any]) -> None:
+        is_thread = isinstance(caller, ThreadCaller)
+        is_direct = is_thread or is_async(store.func)
+        result = store() if is_direct else await call_in_thread(store, self._settings.cleanup)
+        if inspect.isawaitable(result):
+            await (caller.call(lambda: result) if is_thread else result)

@@ -1,0 +1,202 @@
+"""Lets one coroutine serve every kind of caller, in the caller's own thread or task.
+
+Code that runs user functions is written once, as a coroutine. It reaches the client's event loop only through
+its `Caller`. In a plain thread these methods block instead of suspending, so `finished` can run the coroutine
+there without an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import concurrent.futures
+import contextlib
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._process.home_loop import CLOSED, running_loop
+from holdfast._process.not_waiting import not_waiting
+from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast.blocking import BlockingClient
+from holdfast.client import Client
+from holdfast.errors import ClientUnusableError, HoldfastError
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.shards import log
+from holdfast.types import Reading
+
+T = TypeVar("T")
+AnyClient = Client | BlockingClient | Callable[[], Client | BlockingClient]
+"""A client, or a function that returns that of the process."""
+
+_blocking_clients: weakref.WeakSet[BlockingClient] = weakref.WeakSet()
+
+
+class Caller:
+    """A task on the client's own event loop."""
+
+    __slots__ = ("cluster",)
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+
+    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine on the client's loop. It is cancelled with the caller."""
+        return await work
+
+    def soon(self, step: Callable[[], object]) -> None:
+        """Calls a function on the client's loop, before whatever this caller does there next. Never waits."""
+        step()
+
+    async def call(self, step: Callable[[], Awaitable[T]]) -> T:
+        """Calls a function on the client's loop, and awaits its result there."""
+
+        async def work() -> T:
+            return await step()
+
+        return await self.run(work())
+
+    @property
+    def background(self) -> Caller:
+        """The caller of the tasks that `in_background` starts."""
+        return self
+
+    async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
+        """Runs a coroutine where it can start tasks: on the caller's loop, if it has one."""
+        return await work
+
+    async def read(self, key: bytes, bound_ms: int | None, limit_s: float) -> Reading | None:
+        """Reads a key. None: it is not available. See `Cluster`."""
+        cluster = self.cluster
+        if (found := cluster.from_memory(key, bound_ms)) is not None:
+            return found
+        if (how := cluster.read_options(key, bound_ms)) is None:
+            return None
+        began_ms, limit_s = elapsed_ms(), cluster.shards.limit_s(limit_s)
+        try:
+            return await self._get(key, limit_s, how)
+        except HoldfastError as problem:
+            return await self.run(cluster.read_again(key, how, began_ms, limit_s, problem))
+
+    async def _get(self, key: bytes, limit_s: float, how: dict[str, Any]) -> Reading:
+        return await self.run(self.cluster.client.get(key, timeout_s=limit_s, **how))
+
+
+class OtherLoopCaller(Caller):
+    """A task that uses a blocking client, whose event loop is in another thread."""
+
+    __slots__ = ("_client",)
+
+    def __init__(self, cluster: Cluster, client: BlockingClient) -> None:
+        self.cluster, self._client = cluster, client
+
+    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return await self._client._thread.run_for_task(work)
+
+    def soon(self, step: Callable[[], object]) -> None:
+        with contextlib.suppress(ClientUnusableError):
+            self._client._thread._submit(step)
+
+
+class ThreadCaller(OtherLoopCaller):
+    """A plain thread. Its coroutines never suspend."""
+
+    __slots__ = ()
+
+    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return self._client._thread.run(work)
+
+    @property
+    def background(self) -> Caller:
+        return Caller(self.cluster)
+
+    async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
+        return self._client._thread.run(work)
+
+    async def _get(self, key: bytes, limit_s: float, how: dict[str, Any]) -> Reading:
+        return self._client.get(key, timeout_s=limit_s, **how)
+
+
+def finished(work: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine of a `ThreadCaller` in this thread."""
+    try:
+        work.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    except RuntimeError as problem:
+        if not (isinstance(problem.__cause__, StopIteration) and str(problem).startswith("coroutine raised")):
+            raise
+        own = problem.__cause__  # of the user's function; Python has replaced it
+    else:
+        raise AssertionError("a thread's caller blocks, so the coroutine cannot suspend")
+    raise own
+
+
+def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Awaitable[None] | None:
+    """Calls a function on the client's loop from any thread or task, and logs its failure.
+
+    A plain thread waits for its result. Otherwise the function has been called when this returns, and the
+    result may be awaited.
+    """
+    loop, here, has_begun = cluster.client._home.loop, running_loop(), threading.Event()
+
+    async def logged(pending: Awaitable[object] | None) -> None:
+        try:
+            pending = pending or step()
+            has_begun.set()
+            await pending
+        except HoldfastError as problem:
+            log.warning("an invalidation has failed: %s", problem)
+
+    if loop is None or loop.is_closed():
+        log.warning("an invalidation has failed: %s", CLOSED)
+        return None
+    if here is loop:
+        return asyncio.shield(cluster.shards.start(logged(step())))
+    done = asyncio.run_coroutine_threadsafe(logged(None), loop)
+    if here is None:
+        concurrent.futures.wait([done], cluster.client.timeout_s)
+        return None
+    has_begun.wait(cluster.client.timeout_s)
+    return asyncio.shield(asyncio.wrap_future(done))
+
+
+def check_client(given: object, *, blocks: bool) -> None:
+    """Raises InvalidTypeError unless `given` is an `AnyClient` that such callers can use."""
+    if isinstance(given, Client) and blocks:
+        raise wrong_type("client", "that of `holdfast.connect_blocking()`, as this code is not async", given)
+    if asyncio.iscoroutinefunction(given) or not (
+        callable(given) or isinstance(given, Client | BlockingClient)
+    ):
+        raise wrong_type("client", "a connected client, or a plain function that returns one", given)
+
+
+def caller_of(given: AnyClient, *, blocks: bool) -> Caller:
+    """The caller of the current thread (blocks) or task. Raises what a function for the client raises."""
+    if callable(given):
+        with not_waiting():
+            given = given()
+        check_client(None if callable(given) else given, blocks=blocks)
+    if isinstance(given, Client):
+        given._home.check()
+        return Caller(Cluster.of(given))
+    assert isinstance(given, BlockingClient)
+    client = given._in_this_process()
+    client._thread.birth.check()
+    if "_cluster" not in vars(client._client):
+        _blocking_clients.add(client)
+    return (ThreadCaller if blocks else OtherLoopCaller)(Cluster.of(client._client), client)
+
+
+@atexit.register
+def _finish_at_exit() -> None:
+    """Gives invalidations and refreshes the time that `close` would give them."""
+    for client in list(_blocking_clients):
+        home = client._client._home
+        if home.has_unfinished:
+            with contextlib.suppress(ClientUnusableError):
+                client._thread.run(home.finish(client._client.timeout_s))
+                home.log_unfinished("the program ends")

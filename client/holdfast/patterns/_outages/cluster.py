@@ -1,0 +1,139 @@
+"""The cluster as a cache sees it: no operation waits long for it, and a failed write leaves no old value."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, TypeVar
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.client import Client
+from holdfast.errors import ConditionFailedError, HoldfastError, SomeFailedError
+from holdfast.patterns._outages.invalidations import Invalidations, Scope
+from holdfast.patterns._outages.shards import STALL_S, Shards, is_outage, log
+from holdfast.types import Level, Reading
+
+T = TypeVar("T")
+
+
+class Cluster:
+    """One for each client. Its coroutines run on the client's event loop.
+
+    In all methods, `limit_s` is how long a shard may stay silent, and None stands for "not available".
+    They raise only the errors that the program has caused.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.shards = Shards(client)
+        self.invalidations = Invalidations(client, self.shards)
+
+    @staticmethod
+    def of(client: Client) -> Cluster:
+        """Any thread may call it."""
+        known = vars(client)
+        found: Cluster = known.get("_cluster") or known.setdefault("_cluster", Cluster(client))
+        return found
+
+    async def settled(self) -> None:
+        """Waits for writes in the background and for the end of outages, each for the client's timeout."""
+        await self.client._home.finish(self.client.timeout_s)
+        await self.shards.recovered()
+
+    # ---- reading ----
+
+    def from_memory(self, key: bytes, bound_ms: int | None) -> Reading | None:
+        """A hit in the near cache. Any thread may call it."""
+        hit = self.client._near_hit
+        return hit(key, bound_ms) if hit and bound_ms and not self.invalidations.covers(key) else None
+
+    def read_options(self, key: bytes, bound_ms: int | None) -> dict[str, Any] | None:
+        """The arguments of `get`. None: the key is bypassed. Any thread may call it."""
+        if self.invalidations.covers(key) or self.shards.is_down(key):
+            return None
+        if bound_ms and self.invalidations.bound_of(key, bound_ms):
+            return {"bound_ms": bound_ms, "or_linearizable": True}
+        return {"level": Level.LINEARIZABLE}
+
+    async def read_many(
+        self, keys: Sequence[bytes], bound_ms: int | None, limit_s: float
+    ) -> list[Reading | None]:
+        found: dict[bytes, Any] = {key: self.from_memory(key, bound_ms) for key in keys}
+        asked = {key: how for key in keys if found[key] is None and (how := self.read_options(key, bound_ms))}
+        if asked:
+            how = min(asked.values(), key=len)  # linearizable, if one of them must be
+            began_ms, limit_s = elapsed_ms(), self.shards.limit_s(limit_s)
+            outcomes: Sequence[Any]
+            try:
+                outcomes = await self.client.get_many(asked, timeout_s=limit_s, **how)
+            except SomeFailedError as some:
+                outcomes = some.outcomes
+            found.update(zip(asked, outcomes, strict=True))
+            failed = {key: each for key, each in found.items() if isinstance(each, HoldfastError)}
+            again = [self.read_again(key, how, began_ms, limit_s, each) for key, each in failed.items()]
+            found.update(zip(failed, await asyncio.gather(*again), strict=True))
+        return [found[key] for key in keys]
+
+    async def read_again(
+        self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, problem: HoldfastError
+    ) -> Reading | None:
+        """Continues a read that has failed within `limit_s`, if its shard or this process was only slow."""
+        if not is_outage(problem):
+            raise problem
+        if elapsed_ms() - began_ms > 1000 * (limit_s + STALL_S):
+            left_s = min(limit_s, STALL_S)
+        else:
+            left_s = self.shards.left_s(key, began_ms - 1000 * limit_s, limit_s)
+        if left_s > 0 and not self.shards.is_down(key):
+            task = self.shards.start(self.client.get(key, **how))
+            if not await self.shards.wait(key, task, left_s):
+                return None
+            try:
+                return task.result()
+            except HoldfastError as second:
+                if not is_outage(second):
+                    raise
+        self.shards.lost(key, problem)
+        return None
+
+    # ---- writing ----
+
+    async def write(
+        self,
+        prefix: bytes,
+        key: bytes,
+        operation: Callable[[], Coroutine[Any, Any, T]],
+        limit_s: float,
+        *,
+        insists: bool = False,
+    ) -> T | None:
+        """Runs an operation that replaces the key's value. If it fails or is late, the key is invalidated.
+
+        prefix: that of the key's cache. insists: wait for an election. Also raises ConditionFailedError.
+        """
+        shards, task, has_settled = self.shards, None, False
+        try:
+            if not insists and shards.is_down(key, is_write=True):
+                return None
+            task = shards.start(operation())
+            has_ended = await shards.wait(key, task, limit_s, is_write=True)
+            if not (has_ended or (insists and await shards.insist(key, task))):
+                return None
+            result = task.result()
+        except HoldfastError as problem:
+            if isinstance(problem, ConditionFailedError) or not is_outage(problem):
+                has_settled = True
+                raise
+            log.info("%r is not cached: %s", key, problem)
+            return None
+        else:
+            has_settled = True
+            self.invalidations.written(key)
+            return result
+        finally:
+            if not has_settled:
+                self.invalidations.after(task, Scope(prefix, frozenset([key])))
+
+    def later(self, delay_s: float, scope: Scope) -> None:
+        """Bypasses keys from now on, and invalidates them after a delay."""
+        self.invalidations.after(self.shards.start(asyncio.sleep(delay_s)), scope)

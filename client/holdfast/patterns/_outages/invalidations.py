@@ -1,0 +1,225 @@
+"""Deletes keys, and keeps those that could not be deleted until they are.
+
+Invariant: from the start of an invalidation until the cluster has confirmed it, `covers` is true for its
+keys. Readers of this client then bypass them.
+
+Any thread may call `covers`, `note_bound` and `bound_of`. Everything else belongs to the client's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import OrderedDict, defaultdict
+from collections.abc import Coroutine, Iterable
+from typing import Any, Final, NamedTuple
+
+from holdfast.client import Client
+from holdfast.errors import ClientUnusableError, HoldfastError
+from holdfast.patterns._errors import InvalidationError
+from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Shards, is_outage, log
+
+KEPT_MAX: Final = 100_000  # keys; beyond that their whole prefix is invalidated
+AT_ONCE: Final = 1000
+_RANGES: Final = -1  # instead of a group
+
+
+class Scope(NamedTuple):
+    """What to invalidate: these keys, which begin with the prefix; None: all that do."""
+
+    prefix: bytes
+    keys: frozenset[bytes] | None = None
+
+    def covers(self, key: bytes) -> bool:
+        return key.startswith(self.prefix) if self.keys is None else key in self.keys
+
+    def __str__(self) -> str:
+        if self.keys is None:
+            return f"the keys at {self.prefix!r}"
+        return repr(min(self.keys)) if len(self.keys) == 1 else f"{len(self.keys)} keys at {self.prefix!r}"
+
+
+_Batch = dict[bytes, int]
+"""Keys or prefixes, each with the number of its invalidation. Only the latest one lets readers return."""
+
+
+class Invalidations:
+    """See the module docstring."""
+
+    def __init__(self, client: Client, shards: Shards) -> None:
+        self._longest_bound_ms = 0
+        self._client, self._shards = client, shards
+        self._numbers = itertools.count()
+        self._keys: _Batch = {}
+        self._ranges: _Batch = {}
+        self._queues: dict[int, _Batch] = {}  # by group: what is repeated
+        self._written_ms: OrderedDict[bytes, float] = OrderedDict()  # b"": any key
+
+    def covers(self, key: bytes) -> bool:
+        """Whether the cluster may still have a value of the key that this client has invalidated."""
+        return key in self._keys or bool(self._ranges and key.startswith(tuple(self._ranges)))
+
+    def note_bound(self, bound_ms: int | None) -> None:
+        """A cache reads with this bound. So its client must remember own writes for that long."""
+        if bound_ms and bound_ms > self._longest_bound_ms:
+            self._longest_bound_ms = bound_ms
+
+    def bound_of(self, key: bytes, bound_ms: int) -> int | None:
+        """The bound for a read. None (linearizable) while a replica may lack a write of this client."""
+        own = self._written_ms
+        if not own or key.startswith(self._client._near_prefixes):  # a near cache sees to that itself
+            return bound_ms
+        latest_ms = max(own.get(key, -bound_ms), own.get(b"", -bound_ms))
+        return None if self._client._backend.clock_ms() < latest_ms + bound_ms else bound_ms
+
+    def written(self, key: bytes) -> None:
+        """The cluster has confirmed a write of the key."""
+        if self._longest_bound_ms:
+            own, now_ms = self._written_ms, self._client._backend.clock_ms()
+            while own and next(iter(own.values())) + self._longest_bound_ms <= now_ms:
+                own.popitem(last=False)
+            own[key] = now_ms
+            own.move_to_end(key)
+
+    # ---- for callers ----
+
+    def invalidate(self, scope: Scope, limit_s: float, *, must_confirm: bool) -> asyncio.Future[bool]:
+        """Deletes keys, also if the result is cancelled. Result: one of them is known to have existed.
+
+        must_confirm: wait for an election, and raise InvalidationError unless the cluster confirms. Otherwise
+        an outage costs `limit_s` at most. In both cases what has failed is repeated.
+        """
+        tasks = [
+            self._start(self._delete_part(group, batch, scope, limit_s, must_confirm), scope)
+            for group, batch in self._keep(scope).items()
+        ]
+
+        async def all_parts() -> bool:
+            return any(await asyncio.gather(*tasks))
+
+        return asyncio.shield(tasks[0] if len(tasks) == 1 else self._shards.start(all_parts()))
+
+    def after(self, earlier: asyncio.Future[Any] | None, scope: Scope) -> None:
+        """Bypasses keys from now on, and deletes them after `earlier`, which may still write them."""
+        parts = self._keep(scope)
+
+        async def follow() -> None:
+            if earlier is not None:
+                await asyncio.wait([earlier])
+            for group, batch in parts.items():
+                self._repeat(group, batch)
+
+        self._start(follow(), scope)
+
+    # ---- deleting ----
+
+    def _keep(self, scope: Scope) -> dict[int, _Batch]:
+        """Makes `covers` true for the scope. Returns its parts by group."""
+        number = next(self._numbers)
+        if scope.keys is not None and self._queues and len(self._keys) >= KEPT_MAX:
+            if scope.prefix not in self._ranges:
+                log.warning(
+                    "%d invalidations wait, so all keys at %r will be dropped", KEPT_MAX, scope.prefix
+                )
+        elif scope.keys is not None:
+            parts: dict[int, _Batch] = defaultdict(dict)
+            for key in scope.keys:
+                self._keys[key] = parts[self._shards.group_of(key)][key] = number
+            return parts
+        self._ranges[scope.prefix] = number
+        return {_RANGES: {scope.prefix: number}}
+
+    def _start(self, work: Coroutine[Any, Any, Any], what: object) -> asyncio.Task[Any]:
+        task = self._shards.start(work)
+        self._client._home.finish_before_close(task, f"{what} may still be cached")
+        return task
+
+    async def _delete_part(
+        self, group: int, batch: _Batch, scope: Scope, limit_s: float, must_confirm: bool
+    ) -> bool:
+        shards, key, is_range = self._shards, next(iter(batch)), group == _RANGES
+        if not must_confirm and shards.is_down(key, is_write=True):
+            self._repeat(group, batch)
+            return False
+        attempt = self._start(self._first_attempt(group, batch), scope)
+        has_ended = await shards.wait(key, attempt, limit_s, is_write=True, is_range=is_range)
+        problem = None
+        if has_ended or (must_confirm and await shards.insist(key, attempt)):
+            problem = attempt.exception()
+            if not (isinstance(problem, HoldfastError) and is_outage(problem)):
+                return bool(attempt.result())
+        if must_confirm:
+            why = problem or "the cluster does not answer"
+            message = f"{scope} may still be cached ({why}); this client repeats the invalidation"
+            raise InvalidationError(message) from problem
+        return False
+
+    async def _first_attempt(self, group: int, batch: _Batch) -> bool:
+        existed = False
+        try:
+            while batch:
+                existed |= await self._delete_some(group, batch, AT_ONCE, self._client.timeout_s)
+        except HoldfastError as problem:
+            if is_outage(problem):
+                self._repeat(group, batch)
+            else:
+                self._release(group, batch.items())
+            raise
+        return existed
+
+    async def _delete_some(self, group: int, batch: _Batch, most: int, timeout_s: float) -> bool:
+        """Deletes the first entries and takes them out of the batch. Raises the first HoldfastError."""
+        client, some = self._client, list(itertools.islice(batch.items(), most))
+        deletes = [
+            client.delete_range(prefix=name) if group == _RANGES else client.delete(name, timeout_s=timeout_s)
+            for name, _ in some
+        ]
+        results = await asyncio.gather(*deletes, return_exceptions=True)
+        for (name, number), result in zip(some, results, strict=True):
+            if not isinstance(result, BaseException):
+                self.written(b"" if group == _RANGES else name)
+                self._release(group, [(name, number)])
+                if batch[name] == number:
+                    del batch[name]
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
+        return any(results)
+
+    def _release(self, group: int, entries: Iterable[tuple[bytes, int]]) -> None:
+        kept = self._ranges if group == _RANGES else self._keys
+        for name, number in entries:
+            if kept.get(name) == number:
+                del kept[name]
+
+    def _repeat(self, group: int, batch: _Batch) -> None:
+        if group not in self._queues:
+            self._queues[group] = {}
+            self._start(self._work_off(group), "keys whose invalidation has failed")
+        queue = self._queues[group]
+        for name, number in batch.items():
+            queue[name] = max(number, queue.get(name, 0))
+
+    async def _work_off(self, group: int) -> None:
+        try:
+            await self._delete_all(group, self._queues[group])
+        finally:
+            self._release(group, self._queues.pop(group).items())  # some are left if the loop or client ends
+
+    async def _delete_all(self, group: int, queue: _Batch) -> None:
+        most, has_warned = 1, False
+        while queue:
+            try:
+                await self._delete_some(group, queue, most, PROBE_S)
+            except ClientUnusableError:
+                raise
+            except HoldfastError as problem:
+                if not (is_outage(problem) or has_warned):
+                    log.warning("an invalidation is refused (%s); it is repeated until it succeeds", problem)
+                    has_warned = True
+                # One key finds out when the shard is back. They take turns: one may be refused for good.
+                first, most = next(iter(queue)), 1
+                queue[first] = queue.pop(first)
+                await asyncio.sleep(PAUSE_S if is_outage(problem) else PROBE_S)
+            else:
+                most = AT_ONCE

@@ -1,0 +1,166 @@
+"""Knows which shards do not answer, for all patterns of one client.
+
+A shard is down when it has answered nothing for a caller's whole limit. One that answers others is only slow:
+to bypass it would move its load to the database. A probe in the background ends the outage, so no caller
+waits for a shard that is known to be down.
+
+Any thread may call `is_down` and `limit_s`. Everything else belongs to the client's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from typing import Any, Final, NamedTuple, TypeVar
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.client import Client
+from holdfast.errors import ClientUnusableError, HoldfastError, Reason
+from holdfast.types import Level
+
+T = TypeVar("T")
+
+log = logging.getLogger("holdfast.patterns")
+
+CACHE_TIMEOUT_S: Final = 0.25
+LIMIT_S_MIN: Final = 0.01
+RECENT_MS: Final = 1000  # for this long after a shard went down, callers wait less for the next one
+STALL_S: Final = 0.1  # a timer that is this late shows that this process did not run
+PROBE_S: Final = 1.0
+PROBES_MAX: Final = 32  # at a time
+PAUSE_S: Final = 0.05
+HEAD_START_S: Final = 0.5
+"""After a longer outage, reads stay away for this long, so that others can repeat their invalidations."""
+_MISTAKES: Final = frozenset(
+    {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
+)
+
+
+def is_outage(problem: HoldfastError) -> bool:
+    """Whether the program should continue without the cache."""
+    return problem.reason not in _MISTAKES and not isinstance(problem, ClientUnusableError)
+
+
+class _Outage(NamedTuple):
+    since_ms: float
+    probe: asyncio.Task[None]
+
+
+class Shards:
+    """See the module docstring.
+
+    Attributes:
+        down: by group; 0 while the client has no shard map.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self.down: dict[int, _Outage] = {}
+        self._client = client
+        self._probes = asyncio.Semaphore(PROBES_MAX)
+        self._answering: set[int] = set()  # of those that are down: in their head start
+        self._recent, self._recent_until_ms = 0, 0.0
+
+    def group_of(self, key: bytes) -> int:
+        shard = self._client._backend.map.locate(self._client.namespace, key)
+        return shard.group if shard else 0
+
+    def is_down(self, key: bytes, *, is_write: bool = False) -> bool:
+        if not self.down:
+            return False
+        group = self.group_of(key)
+        return group in self.down and not (is_write and group in self._answering)
+
+    def limit_s(self, wanted_s: float) -> float:
+        """How long to wait for a shard. Each that has just gone down shortens it, so the sum stays small."""
+        if self.down and elapsed_ms() < self._recent_until_ms:
+            wanted_s = max(LIMIT_S_MIN, wanted_s / 3 ** min(self._recent, 10))
+        return min(wanted_s, self._client.timeout_s)
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Starts a task that goes on if its caller leaves, until the client closes."""
+        task = self._client._backend.spawn(work)
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        return task
+
+    # ---- waiting ----
+
+    def left_s(self, key: bytes | None, began_ms: float, limit_s: float, *, is_write: bool = False) -> float:
+        """How much longer to wait for an operation. key None: it goes to several shards."""
+        heard_ms = self._client._backend.heard_ms(None if key is None else self.group_of(key), is_write)
+        return limit_s + (max(began_ms, heard_ms) - elapsed_ms()) / 1000
+
+    async def wait(
+        self,
+        key: bytes,
+        task: asyncio.Future[Any],
+        limit_s: float,
+        *,
+        is_write: bool = False,
+        is_range: bool = False,
+    ) -> bool:
+        """Waits for an operation on the key until its shard is down. Returns whether it has ended."""
+        began_ms, limit_s, has_stalled = elapsed_ms(), self.limit_s(limit_s), False
+        while not (task.done() or self.is_down(key, is_write=is_write)):
+            left_s = self.left_s(None if is_range else key, began_ms, limit_s, is_write=is_write)
+            if left_s < -STALL_S and not has_stalled:
+                left_s, has_stalled = STALL_S, True
+            if left_s > 0:
+                await asyncio.wait([task], timeout=left_s)
+            else:
+                self.lost(key, f"no answer within {limit_s:.2g} s")
+        return task.done()
+
+    async def insist(self, key: bytes, task: asyncio.Future[Any]) -> bool:
+        """Goes on waiting after `wait`, while an election can end the outage. Returns as `wait` does."""
+        while not task.done() and self._may_return_soon(key):
+            await asyncio.wait([task], timeout=PAUSE_S)
+        return task.done()
+
+    def _may_return_soon(self, key: bytes) -> bool:
+        group, client = self.group_of(key), self._client
+        if group not in self.down or group in self._answering:
+            return True
+        is_young = elapsed_ms() - self.down[group].since_ms < 1000 * client.timeout_s
+        return is_young and not client._backend.is_cut_off(group)
+
+    async def recovered(self) -> None:
+        """Waits until no shard is down, at most for the client's timeout."""
+        if self.down:
+            await asyncio.wait([each.probe for each in self.down.values()], timeout=self._client.timeout_s)
+
+    # ---- the beginning and the end of an outage ----
+
+    def lost(self, key: bytes, why: object) -> None:
+        """The key's shard has not answered."""
+        group, now_ms = self.group_of(key), elapsed_ms()
+        self._answering.discard(group)
+        if group in self.down:
+            return
+        if not self.down:
+            log.warning("the cache does not answer for %r (%s); it is bypassed until it does", key, why)
+        self._recent = 1 + self._recent * (now_ms < self._recent_until_ms)
+        self._recent_until_ms = now_ms + RECENT_MS
+        probe = self.start(self._probe(key, group, now_ms))
+        probe.add_done_callback(lambda _: self._ended(group))
+        self.down[group] = _Outage(now_ms, probe)
+
+    async def _probe(self, key: bytes, group: int, since_ms: float) -> None:
+        while group not in self._answering:
+            try:
+                async with self._probes:
+                    await self._client.get(key, level=Level.LINEARIZABLE, timeout_s=PROBE_S)
+            except HoldfastError as problem:
+                if not is_outage(problem):
+                    raise  # the next caller gets it too
+                await asyncio.sleep(PAUSE_S)
+                continue
+            self._answering.add(group)
+            if elapsed_ms() - since_ms > 1000 * HEAD_START_S:
+                await asyncio.sleep(HEAD_START_S)
+
+    def _ended(self, group: int) -> None:
+        outage = self.down.pop(group)
+        if group in self._answering and not self.down:
+            log.warning("the cache is in use again, after %.1f s", (elapsed_ms() - outage.since_ms) / 1000)
+        self._answering.discard(group)
