@@ -100,6 +100,7 @@ STOPS_AT = {
     "msgspec": ("holdfast.patterns._values.typed", "holdfast.patterns._values.tagged"),
     "pydantic": ("holdfast.patterns._values.typed",),
     "fsspec": ("holdfast_cli.backup.store",),
+    "rdb": ("holdfast_cli.files.redis.snapshots",),
     "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*",),
     "cryptography": ("holdfast_cli.certs.authority", "holdfast_cli.backup.encryption"),

@@ -10,6 +10,7 @@ from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.output import count_text
 from holdfast_cli.placement.client import PlacementClient
 
 _TIMEOUT_S: Final = 2.0
@@ -49,3 +50,11 @@ def evicted_between(before: Counters | None, after: Counters | None) -> int | No
         if (group, node) in before or group not in known:
             most[group] = max(most.get(group, 0), count - before.get((group, node), 0))
     return sum(most.values())
+
+
+def text_of(evicted: int) -> str:
+    """Tells the user of evictions."""
+    return (
+        f"the cluster evicted {count_text(evicted, 'key')} of this namespace meanwhile, because its budget is"
+        " full: see holdfast namespace list, and holdfast namespace set --budget"
+    )

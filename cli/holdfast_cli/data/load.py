@@ -6,10 +6,9 @@ not stop the others. Loading the same file again is safe: each row is a plain pu
 
 from __future__ import annotations
 
-import codecs
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 from holdfast._shared.text_files import TextFileError
@@ -25,14 +24,14 @@ from holdfast_cli.commands import (
     run,
     verb,
 )
-from holdfast_cli.data import loader
+from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.files.opening import FORMATS, Asked, OpenFile, open_file
+from holdfast_cli.files.opening import Asked, OpenFile, open_file
+from holdfast_cli.files.options import file_options
 from holdfast_cli.files.problems import FileError, Problems
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
-from holdfast_cli.files.tables import SEPARATOR_NAMES
 from holdfast_cli.output import bytes_field, bytes_text, count_text, print_json, print_table
 
 if TYPE_CHECKING:
@@ -61,56 +60,13 @@ def register(root: click.Group) -> None:
     verb(root, "load", EXAMPLES)(load)
 
 
-def _separator(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
-    """The character that a user names. click calls it."""
-    if text is None or len(text) == 1:
-        return text
-    named = {name: sign for sign, name in SEPARATOR_NAMES.items()} | {"\\t": "\t"}
-    if text.lower() not in named:
-        raise click.BadParameter(f"{text!r} is neither one character nor one of {', '.join(named)}")
-    return named[text.lower()]
-
-
-def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
-    """The name of a text encoding that Python knows. click calls it."""
-    try:
-        return name if name is None else codecs.lookup(name).name
-    except LookupError:
-        raise click.BadParameter(
-            f"{name!r} is not known; names are such as cp1252, latin-1, utf-16-le"
-        ) from None
-
-
-def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None) -> tuple[str, ...] | None:
-    """The names of the columns in order. click calls it."""
-    return None if names is None else tuple(names.split(","))
-
-
 @click.argument("source", metavar="FILE", type=click.File("rb"))
-@click.option("--format", "form", type=click.Choice(FORMATS), help="Format of FILE. Default: found out.")
-@click.option(
-    "--separator", metavar="CHARACTER", callback=_separator,
-    help="Between the cells of a table: a character, or comma, semicolon, tab, pipe. Default: found out.",
-)  # fmt: skip
-@click.option(
-    "--header/--no-header", default=None, help="Whether a table has column names. Default: found out."
-)
-@click.option(
-    "--columns", metavar="NAME,...", callback=_columns,
-    help="What the columns of a table are, in order: key, value, ttl, ttl_ms, key_b64, value_b64, or - for"
-    " one that is not used.",
-)  # fmt: skip
-@click.option(
-    "--encoding", metavar="NAME", callback=_encoding,
-    help="Of a file that is neither UTF-8 nor has a byte-order mark, such as cp1252.",
-)  # fmt: skip
+@file_options
 @dry_run_option
 @client_options
 def load(
-    options: Options, source: BinaryIO, form: str | None, separator: str | None, header: bool | None,
-    columns: tuple[str, ...] | None, encoding: str | None, dry_run: bool, namespace: str,
-    session_file: Path | None,
-) -> None:  # fmt: skip
+    options: Options, source: BinaryIO, dry_run: bool, namespace: str, session_file: Path | None, **asked: Any
+) -> None:
     """Writes the keys in a JSON Lines or CSV file.
 
     \b
@@ -119,6 +75,7 @@ def load(
       The separator may be a comma, semicolon, tab or pipe.
     - JSON objects with key, value and ttl, one per line or in an array. A value that is not a string is
       stored as JSON. What `holdfast scan -o json` prints is copied exactly.
+    - a dump of Redis: dump.rdb, commands, or the JSON of a dump tool. Collections are stored as JSON.
 
     A ttl is a number of seconds or text such as 10m; a key without one does not expire. Binary data are in
     key_b64 and value_b64. FILE may be compressed with gzip.
@@ -131,7 +88,7 @@ def load(
     raw: BinaryIO = getattr(source, "raw", source)
     remarks = Problems(note, shown=1)
     try:
-        file = open_file(raw, Asked(form, separator, header, columns, encoding), remarks.add)
+        file = open_file(raw, Asked(**asked), remarks.add)
         if dry_run:
             _preview(options, file, remarks)
             return
@@ -190,10 +147,7 @@ def _summarize(options: Options, rows: Loader, took: float) -> None:
         if counts[outcome]:
             note(f"  {counts[outcome]} {text}")
     if rows.evicted:
-        note(
-            f"the cluster evicted {count_text(rows.evicted, 'key')} of this namespace meanwhile, because its"
-            " budget is full: see holdfast namespace list, and holdfast namespace set --budget"
-        )
+        note(evictions.text_of(rows.evicted))
 
 
 def _note_repeats(repeats: Repeats) -> None:

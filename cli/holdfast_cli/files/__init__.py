@@ -2,4 +2,5 @@
 
 `opening.py` decides the format from the first block, before anything is written. `tables.py` and
 `json_rows.py` read the rows, `columns.py` and `rows.py` turn them into keys, values and times to live.
+`redis/` reads the dumps of Redis.
 """

@@ -37,6 +37,7 @@ _DECODER: Final = json.JSONDecoder(
     parse_float=Number, parse_int=Number, parse_constant=Number, object_pairs_hook=fields_of
 )
 _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
+_BETWEEN_FIELDS: Final = re.compile(r"[\s,:\[}]*")
 # A text that ends inside a value fails at its end, or at most one literal before it.
 _LITERAL: Final = len("false")
 _OBJECT_ON_LINE: Final = re.compile(r"\n[\s,\[]*\{")
@@ -57,7 +58,7 @@ def by_line(lines: Iterable[str]) -> Iterator[Found]:
             yield bad_row(line, RowError("not JSON: too many levels"))
 
 
-def across_lines(pieces: Iterable[str], *, is_all: bool = True) -> Iterator[Found]:
+def across_lines(pieces: Iterable[str], *, is_all: bool = True, in_object: bool = False) -> Iterator[Found]:
     """Yields the values of arrays, or written one after another, with the lines where they begin.
 
     After a mistake, reading continues at the next line that begins with { and is not indented inside the row.
@@ -65,8 +66,9 @@ def across_lines(pieces: Iterable[str], *, is_all: bool = True) -> Iterator[Foun
     Args:
         pieces: the text, cut anywhere.
         is_all: report what is incomplete at the end.
+        in_object: the array is an object whose { has been replaced. Its names and values alternate.
     """
-    reader = _ValueReader()
+    reader = _ValueReader(_BETWEEN_FIELDS if in_object else _BETWEEN)
     for piece in pieces:
         yield from reader.feed(piece)
     yield from reader.values()
@@ -77,7 +79,8 @@ def across_lines(pieces: Iterable[str], *, is_all: bool = True) -> Iterator[Foun
 class _ValueReader:
     """Splits JSON text into values. line: of the text that has not been read, from 1."""
 
-    def __init__(self) -> None:
+    def __init__(self, between: re.Pattern[str]) -> None:
+        self._between = between
         self._text = ""
         self._at = 0
         self._line = 1
@@ -148,9 +151,9 @@ class _ValueReader:
             self._advance(after.end() if after else len(self._text))
             if after:
                 self._resume = None
-        found = _BETWEEN.match(self._text, self._at)
+        found = self._between.match(self._text, self._at)
         assert found is not None
-        self._depth += found[0].count("[") - found[0].count("]")
+        self._depth += found[0].count("[") - found[0].count("]") - found[0].count("}")
         self._advance(found.end())
         return self._at < len(self._text)
 
@@ -230,6 +233,7 @@ def _columns(names: tuple[str, ...]) -> Columns[str]:
         )
     if columns.key is None and columns.key_b64 is None and columns.value is None:
         advice = "to load an object as {key: value, ...}, convert it with jq: jq -c 'to_entries[]'"
+        advice += ". If it was made from a dump.rdb, load that file: it also has the times to live"
         raise RowError("the object has neither key nor value", advice)
     return columns
 

@@ -13,11 +13,13 @@ from holdfast._shared.text_files import TextFileError, TextLines
 
 from holdfast_cli.files import exports, json_rows, layout, tables
 from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.redis import commands, json_dumps, keys, snapshots
 from holdfast_cli.files.rows import BLANKS, BadRow, Remark, Row
 
 FIRST_BLOCK_PAUSE_S: Final = 0.25
 FORMATS: Final = ("csv", "json", "jsonl", "tsv")
-_MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header")')  # an array, or an export of etcd
+# An array, an export of etcd, or an object of the keys of Redis.
+_MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header"|\{\s*"[^"]*("\s*:\s*\{|["\s:]*\Z))')
 
 
 class Asked(NamedTuple):
@@ -28,6 +30,7 @@ class Asked(NamedTuple):
     header: bool | None = None
     columns: tuple[str, ...] | None = None
     encoding: str | None = None
+    redis_db: int | None = None
 
 
 class OpenFile(NamedTuple):
@@ -48,9 +51,14 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
     """
     lines = TextLines(file, encoding=asked.encoding)
     try:
+        if dump := _open_redis(lines, asked):
+            found, description = dump
+            return OpenFile(keys.rows(found, asked.redis_db, remark), description, lines)
         block = lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)
     except TextFileError as problem:
         raise FileError(str(problem)) from None
+    if asked.redis_db is not None:
+        raise FileError("--redis-db is for a dump of Redis, and this is none")
     unreadable = tables.undecoded_line(block, lines.encoding)
     if unreadable is not None:
         raise FileError(
@@ -71,6 +79,22 @@ def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:
     name = tables.SEPARATOR_NAMES.get(table.dialect.separator, table.dialect.separator)
     description = f"CSV separated by {name}, rows from line {table.first_line}, {encoding}"
     return OpenFile(tables.table_rows(lines, table, remark), description, lines)
+
+
+def _open_redis(lines: TextLines, asked: Asked) -> tuple[Iterator[keys.RedisKey | BadRow], str] | None:
+    """The keys of a dump of Redis, and its description. None: it is no such file."""
+    if asked.form in ("csv", "tsv") or asked.separator or asked.columns or asked.header is not None:
+        return None
+    head = lines.first_bytes(FIRST_BLOCK_PAUSE_S)
+    if snapshots.BEGINS.match(head):
+        with lines.as_bytes() as content:
+            return snapshots.read(content), "a snapshot of Redis"
+    if commands.RESP_BEGINS.match(head) or commands.TEXT_BEGINS.match(head):
+        with lines.as_bytes() as content:
+            return commands.read(content), "commands of Redis"
+    block = "".join(lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)).lstrip(BLANKS)
+    found = json_dumps.read(lines, block) if block.startswith(("{", "[")) else None
+    return None if found is None else (found, "a dump of Redis in JSON")
 
 
 def _open_json(

@@ -114,6 +114,8 @@ def check_sizes(key: bytes, value: bytes) -> None:
 @lru_cache(4096)
 def ttl_of(text: str) -> int | None:
     """A time to live as people write it: seconds, 1h30m, never. None: the key does not expire."""
+    if text.strip(BLANKS) == "-1":  # as Redis says it
+        return None
     try:
         ttl_ms = parse_ttl(text.strip(BLANKS))
     except ValueError as problem:

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from pathlib import Path
+from typing import Any
 
 import click
 
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, namespace_option, note, run, verb
+from holdfast_cli.data import evictions
 from holdfast_cli.data.client import open_client
 from holdfast_cli.data.state_files import StateFile
+from holdfast_cli.files.opening import Asked
+from holdfast_cli.files.options import file_options
 from holdfast_cli.output import parse_bytes, print_json
 from holdfast_cli.parameters import MILLISECONDS, TTL_MS
 from holdfast_cli.warm import database, sources, warming
@@ -32,13 +36,15 @@ def register(root: click.Group) -> None:
 
 
 @click.option("--database", "url", metavar="URL", help="Read from this database, named as for SQLAlchemy.")
-@click.option("--query", metavar="SELECT", help="With --database. Its first column is the key; index it.")
+@click.option("--query", metavar="SELECT", help="With --database. It runs once. Its first column is the key.")
 @click.option(
     "--serializer", type=click.Choice(["json", "text"]), help="For a column `value` that holds text."
 )
 @click.option(
-    "--file", type=click.Path(path_type=Path, exists=True, dir_okay=False), help="Read a file as `load` does."
-)
+    "--file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True),
+    help="Read a file (-: stdin) as `load` does.",
+)  # fmt: skip
+@file_options
 @click.option("--cluster", metavar="NAME", help="Read from the cluster of this context, or at HOST:PORT.")
 @click.option("--from-namespace", metavar="NAME", help="With --cluster. Default: the one that is written.")
 @click.option("--prefix", default="", help="Put before each key. With --cluster: read only these keys.")
@@ -51,46 +57,68 @@ def register(root: click.Group) -> None:
 def warm(
     options: Options, url: str | None, query: str | None, serializer: str | None, file: Path | None,
     cluster: str | None, from_namespace: str | None, prefix: str, ttl_ms: int | None, stale_ms: int | None,
-    rate: int, state: Path | None, namespace: str,
+    rate: int, state: Path | None, namespace: str, **how: Any,
 ) -> None:  # fmt: skip
     """Adds missing keys from a database, a file or a cluster.
 
-    A key that exists is never changed, so the first row of a key wins. A row of --query is stored as a JSON
-    object. If its only other column is called value, that is stored. A row that changes between its read and
-    its write can stay outdated until it expires.
+    A key that exists is never changed, so the first row of a key wins. A row of --query is stored as `Cached`
+    stores a dict of its columns. If its only other column is called value, that is stored. A row that changes
+    between its read and its write can stay outdated until it expires.
+
+    Bad rows are reported, and the others are stored. Exit code 1: there were bad rows, or no rows.
     """
     if [url, file, cluster].count(None) != 2:
         raise click.UsageError("give one of --database, --file and --cluster")
     if (url is None) != (query is None) or (url and not ttl_ms):
         raise click.UsageError("--database goes with --query and --ttl")
+    asked, is_pipe = Asked(**how), str(file) == "-"
     for given, needed, message in (
+        (asked != Asked(), file, "--format and the other options for files need --file"),
+        (is_pipe, not state, "--state needs a file that can be read again, not stdin"),
         (from_namespace, cluster, "--from-namespace needs --cluster"),
         (stale_ms, ttl_ms, "--stale-for needs --ttl"),
         (serializer, url, "--serializer needs --database"),
     ):
         if given and not needed:
             raise click.UsageError(message)
-    version = file and (str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns)
+    version = _version(file, asked) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
     work, start = warming.Warming(rate, ttl_ms or 0, stale_ms or 0, state, repr(job)), parse_bytes(prefix)
 
     async def fill() -> None:
         size, at = work.page_rows, work.position
         if file is not None:
-            pages = sources.of_file(file, start, size, at)
+            pages = sources.of_file(file, asked, start, size, at)
         elif cluster is not None:
             pages = sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
         else:
             pages = database.pages(url or "", query or "", start, size, at, serializer)
         async with open_client(options, namespace) as client, aclosing(pages):
+            before = await evictions.eviction_counters(options, client)
             await work.run(client, pages)
+            if evicted := evictions.evicted_between(
+                before, await evictions.eviction_counters(options, client)
+            ):
+                note(evictions.text_of(evicted))
 
     try:
         run(fill(), writes=True, next_step="when that is solved, run the same command again")
     finally:
         work.save()
         note(work.summary())
+    _report(options, work)
+
+
+def _report(options: Options, work: warming.Warming) -> None:
     if options.is_json:
         print_json(work.counts)
-    if work.counts["bad"]:
+    if work.has_stored_nothing():
+        note(f"nothing was stored: {'all rows are bad' if work.counts['bad'] else 'the source has no rows'}")
+    if work.counts["bad"] or work.has_stored_nothing():
         click.get_current_context().exit(EXIT_ERROR)
+
+
+def _version(file: Path, asked: Asked) -> tuple[object, ...]:
+    """What must stay the same for a position in a file to hold."""
+    version = str(file.resolve()), file.stat().st_size, file.stat().st_mtime_ns
+    return version if asked == Asked() else (*version, *asked)

@@ -1,121 +1,146 @@
-"""The rows of a query, in pages by their first column. No transaction stays open between two pages."""
+"""The rows of a query, as `Cached` would store them.
+
+The query runs once, at the database's pace, into a temporary SQLite file. So a low rate keeps no transaction
+open, the first row of each key is found in bounded memory, and the order of the keys gives a position that
+holds when the query returns its rows in another order.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import re
-from collections.abc import Sequence
+import sqlite3
+import time
+from contextlib import closing
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 from holdfast._shared.threads import Threads
+from holdfast.patterns import BYTES, BadValueError
+from holdfast.patterns._values.codec import Codec
+from holdfast.patterns._values.default import ROW, TAGGED
 
-from holdfast_cli.commands import CommandError
-from holdfast_cli.files.rows import BadRow, Row
+from holdfast_cli.commands import CommandError, note
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.rows import BadRow, Row, check_sizes
+from holdfast_cli.warm import drivers
 from holdfast_cli.warm.sources import Pages
 
-PAGE_S: Final = 60.0
+SILENCE_S: Final = 60.0
+_POLL_S: Final = 1.0
 
 
-def _engine(url: str) -> Any:
-    file = url.removeprefix("sqlite:///")
-    if file != url and "?" not in file and not Path(file).exists():  # SQLite would create it
-        raise CommandError(f"there is no database at {file}")
-    if re.match(r"[^/]*//[^/:]*:[^@]*@[^/?]*@", url):  # the driver would name the rest as an unknown host
-        raise CommandError("--database has an @ in its password: write it as %40")
+async def pages(url: str, query: str, prefix: bytes, size: int, at: Any, serializer: str | None) -> Pages:
+    """The position has the last key. Raises CommandError."""
+    engine = drivers.engine_of(url)
+    after = bytes.fromhex(at["after"]) if isinstance(at, dict) else None
+    if at is not None and after is None:  # a key in the database's order, which need not be that of bytes
+        note("the state is of an earlier version: beginning again, which changes no key that exists")
+    spool = _Spool(prefix, serializer)
+    fill = partial(drivers.execute, engine, query, spool.fill, keeps_json_text=serializer == "text")
+    filling = asyncio.ensure_future(Threads().call(fill))
     try:
-        import sqlalchemy as sql  # an extra
+        while not (await asyncio.wait([filling], timeout=_POLL_S))[0]:
+            if time.monotonic() > spool.heard + SILENCE_S:
+                raise CommandError(f"the database did not answer within {SILENCE_S:g} s")
+    finally:
+        spool.is_abandoned = True  # the thread may still use the file, so it is left to the garbage collector
+        filling.cancel()
+    with closing(spool.file):
+        filling.result()
+        if spool.conflicts:
+            note(
+                f"warning: {spool.conflicts} rows differ from an earlier row of their key, such as"
+                f" {spool.conflict[:80]!r}; the first is kept. Without ORDER BY, any row may be the first"
+            )
+        if after is None:  # rows without a key come first
+            found = spool.file.execute("SELECT * FROM rows ORDER BY key")
+        else:
+            found = spool.file.execute("SELECT * FROM rows WHERE key > ? ORDER BY key", [after])
+        while page := found.fetchmany(size):
+            rows = [BadRow(0, why, why) if why else Row(0, key, value, None) for key, value, why in page]
+            last = page[-1][0]
+            yield rows, {"after": last.hex()} if last else None
 
-        return sql.create_engine(_with_driver(url), poolclass=sql.QueuePool, pool_pre_ping=True)
-    except ImportError as problem:
-        needs = "the extra `sql` of holdfast-cache, and the driver of the database, such as psycopg"
-        raise CommandError(f"--database needs {needs}: {problem}") from None
-    except Exception:  # noqa: BLE001 - its message may show the password
-        raise CommandError(
-            "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or its driver is"
-            " unknown or for asyncio"
-        ) from None
 
+class _Spool:
+    """The first row of each key, or why it is bad. One thread fills it, and then another reads it.
 
-async def pages(url: str, query: str, prefix: bytes, size: int, after: Any, serializer: str | None) -> Pages:
-    """The position is the last key. Raises CommandError."""
-    engine = _engine(url)
-    import sqlalchemy as sql  # `_engine` has found it
+    Attributes:
+        heard: when the database last sent something.
+        conflicts: the rows that differ from the first of their key. conflict: such a key.
+    """
 
-    inner = sql.text(query.strip().rstrip(";").replace(":", r"\:") + "\n").columns().subquery("warmed")
-    everything, threads = sql.select(sql.text("*")).select_from(inner), Threads()
+    def __init__(self, prefix: bytes, serializer: str | None) -> None:
+        self.file = sqlite3.connect("", check_same_thread=False)  # SQLite removes it, also after a kill
+        self.file.execute("CREATE TABLE rows (key BLOB UNIQUE, value BLOB, problem TEXT)")
+        self.heard = time.monotonic()
+        self.is_abandoned = False
+        self.conflicts, self.conflict = 0, b""
+        self._prefix, self._serializer = prefix, serializer
+        self._typed, self._bytes = Codec(None, None), Codec(BYTES, None)
 
-    def execute(statement: Any) -> tuple[list[str], Sequence[Any]]:
-        with engine.connect() as connection:
-            result = connection.execute(statement)
-            return list(result.keys()), result.all()
-
-    async def ask(statement: Any) -> Any:
-        return await asyncio.wait_for(threads.call(partial(execute, statement)), PAGE_S)
-
-    try:
-        names, _ = await ask(everything.limit(0))
+    def fill(self, result: drivers.Result) -> None:
+        """Raises CommandError."""
+        names = result.names
         if len(set(names)) < max(2, len(names)):
             raise CommandError(
                 f"--query needs a key and more columns, each with its own name; it has {names}"
             )
-        key: Any = sql.column(names[0])
-        if after is None and (await ask(everything.where(key.is_(None)).limit(1)))[1]:
-            yield [BadRow(0, f"the rows whose {names[0]} is NULL", "no key")], None
-        while True:
-            bound = sql.bindparam(
-                "after", bytes(after) if isinstance(after, list) else after, sql.types.NullType()
-            )
-            rest = everything.where(key.is_not(None) if after is None else key > bound).order_by(key)
-            _, found = await ask(rest.limit(size))
-            if not found:
+        for values in result.rows:
+            if self.is_abandoned:
                 return
-            after = found[-1][0]
-            if isinstance(after, str):  # to the database, "a" and "A" may be equal
-                _, equal = await ask(
-                    everything.where(key == sql.bindparam("last", after, sql.types.NullType())).limit(10_000)
-                )
-                found = [*found, *(row for row in equal if row not in found)]
-            after = (
-                list(after)
-                if isinstance(after, bytes)
-                else after
-                if isinstance(after, int | float)
-                else str(after)
+            self.heard = time.monotonic()
+            try:
+                self._add(*self._row(result, values))
+            except sqlite3.Error as problem:
+                raise CommandError(f"cannot keep the rows in a temporary file (TMPDIR): {problem}") from None
+
+    def _add(self, key: bytes | None, value: bytes | None, problem: str | None) -> None:
+        if not self.file.execute(
+            "INSERT OR IGNORE INTO rows VALUES (?, ?, ?)", (key, value, problem)
+        ).rowcount:
+            first = self.file.execute("SELECT value FROM rows WHERE key = ?", [key]).fetchone()[0]
+            if first != value:
+                self.conflicts, self.conflict = self.conflicts + 1, self.conflict or key or b""
+
+    def _row(
+        self, result: drivers.Result, values: list[Any]
+    ) -> tuple[bytes | None, bytes | None, str | None]:
+        name = values[0]
+        if name is None or isinstance(name, drivers.Unreadable):
+            return None, None, f"a row whose {result.names[0]} is {'NULL' if name is None else 'unreadable'}"
+        key = self._prefix + (name if isinstance(name, bytes) else str(name).encode())
+        try:
+            value = self._value(result, values, key)
+            check_sizes(key, value)
+        except RowError as problem:
+            return key, None, f"row {key[:80]!r}: {problem}"
+        return key, value, None
+
+    def _value(self, result: drivers.Result, values: list[Any], key: bytes) -> bytes:
+        row = dict(zip(result.names, values, strict=True))
+        value = values[1] if result.names[1:] == ["value"] else row
+        if value is None:
+            raise RowError("its value is NULL")
+        if isinstance(value, str) and self._serializer == "text":
+            value = value.encode()
+        elif isinstance(value, str) and self._serializer is None and not result.is_json[1]:
+            raise CommandError(
+                f"row {key!r}: the value is text. Give `--serializer text` to store it as it is (for TEXT, or"
+                " if it is JSON already), or `--serializer json` to store it as a JSON string"
             )
-            yield [_row(names, values, prefix, serializer) for values in found], after
-    except TimeoutError:
-        raise CommandError(f"the database did not answer within {PAGE_S:g} s") from None
-    except sql.exc.SQLAlchemyError as problem:
-        raise CommandError(
-            f"the database says: {getattr(problem, 'orig', problem)}".partition("\n")[0]
-        ) from None
-    finally:
-        engine.dispose()
+        if (data := self._encoded(value, key)) is not None:
+            return data
+        for name, cell in row.items():
+            if isinstance(cell, drivers.Unreadable):
+                raise RowError(f"column {name}", cell.why)
+            if self._encoded([cell], key) is None:
+                raise RowError(f"column {name}: {cell!r:.80} cannot be stored; cast it to text in --query")
+        raise RowError("it cannot be stored")
 
-
-def _with_driver(url: str) -> str:
-    scheme, _, rest = url.partition("://")
-    return f"postgresql+psycopg://{rest}" if scheme in {"postgres", "postgresql"} else url
-
-
-def _row(names: list[str], values: Sequence[Any], prefix: bytes, serializer: str | None) -> Row | BadRow:
-    key = values[0] if isinstance(values[0], bytes) else str(values[0]).encode()
-    value = values[1] if names[1:] == ["value"] else dict(zip(names, values, strict=True))
-    if value is None:
-        return BadRow(0, f"row {key!r}: its value is NULL", "no value")
-    if isinstance(value, str) and serializer is None:
-        raise CommandError(
-            f"row {key!r}: the value is text. Give `--serializer text` to store it as it is (for TEXT, or"
-            " if it is JSON already), or `--serializer json` to store it as a JSON string"
-        )
-    try:
-        if not isinstance(value, bytes if serializer == "json" else str | bytes):
-            value = json.dumps(value, separators=(",", ":"), allow_nan=False)
-    except TypeError as problem:
-        raise CommandError(f"row {key!r}: {problem}; cast that column to text in --query") from None
-    except ValueError as problem:
-        return BadRow(0, f"row {key!r}: {problem}", "not JSON")
-    return Row(0, prefix + key, value.encode() if isinstance(value, str) else value, None)
+    def _encoded(self, value: Any, key: bytes) -> bytes | None:
+        try:
+            data = (self._bytes if isinstance(value, bytes) else self._typed).encode(value, key).data
+        except BadValueError:
+            return None
+        return ROW + data.removeprefix(TAGGED) if data and data.startswith(TAGGED) else data

@@ -2,44 +2,59 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import click
 from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text_files import TextFileError
+from holdfast._shared.threads import Threads
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files.background import Batch, batches
 from holdfast_cli.files.opening import Asked, open_file
 from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.redis.keys import EXPIRED
 from holdfast_cli.files.repeats import Repeats
-from holdfast_cli.files.rows import Row
+from holdfast_cli.files.rows import BadRow, Row
 
 Pages = AsyncGenerator[tuple[Batch, Any], None]
 
 
-async def of_file(path: Path, prefix: bytes, size: int, done: int | None) -> Pages:
-    """The position is the number of rows."""
-    read, repeats = 0, Repeats()
+async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int | None) -> Pages:
+    """The position is the number of rows, with the expired keys of a dump, which become more with time."""
+    remarks, repeats = Problems(note, shown=1), Repeats()
+    positions: deque[int] = deque()
+
+    def rest(rows: Iterable[Row | BadRow]) -> Iterator[Row | BadRow]:
+        for number, row in enumerate(rows, 1):
+            if isinstance(row, Row):
+                repeats.add(row.key, row.line)
+            if (position := number + remarks.counts[EXPIRED]) > (done or 0):
+                positions.append(position)
+                yield row._replace(key=prefix + row.key) if isinstance(row, Row) else row
+
     try:
-        with path.open("rb", buffering=0) as raw:
-            async with aclosing(batches(open_file(raw, Asked(), Problems(note, shown=1).add))) as found:
+        with click.open_file(path, "rb") as source:
+            # Without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
+            raw: Any = getattr(source, "raw", source)
+            file = await Threads().call(partial(open_file, raw, asked, remarks.add))
+            async with aclosing(batches(file._replace(rows=rest(file.rows)))) as found:
                 async for batch in found:
-                    for first in range(max(0, (done or 0) - read), len(batch), size):
-                        rows = batch[first : first + size]
-                        rows = [r._replace(key=prefix + r.key) if isinstance(r, Row) else r for r in rows]
-                        yield rows, read + first + len(rows)
-                    read += len(batch)
-                    for row in (row for row in batch if isinstance(row, Row)):
-                        repeats.add(row.key, row.line)
-        if any(twice := repeats.find()):
-            note("warning: {} rows repeat a key, as in lines {} and {}; the first is kept".format(*twice))
+                    for first in range(0, len(batch), size):
+                        page = batch[first : first + size]
+                        yield page, max(positions.popleft() for _ in page)
     except (FileError, TextFileError) as problem:
-        raise CommandError(f"{path}: {problem}. For options of that kind, use `holdfast load`") from None
+        raise CommandError(f"{path}: {problem}") from None
+    remarks.finish()
+    if any(twice := repeats.find()):
+        note("warning: {} rows repeat a key, as in lines {} and {}; the first is kept".format(*twice))
 
 
 async def of_cluster(

@@ -1,7 +1,7 @@
 """Writes the pages of a source at a limited rate, and keeps its position.
 
 Invariant: the saved position is never behind a row that has no outcome. It waits before it reads a page, not
-between reading and writing, so that rows are as new as they can be.
+between reading and writing, so that the keys of a cluster are as new as they can be.
 """
 
 from __future__ import annotations
@@ -43,6 +43,11 @@ class Warming:
             except (ValueError, LookupError, TypeError):
                 message = f"{state} is not of this source and target, or the file has changed: remove it"
                 raise CommandError(message) from None
+        self._continues = self.position is not None
+
+    def has_stored_nothing(self) -> bool:
+        """Whether no row of the source is in the cache, also from an earlier run."""
+        return not (self.counts["added"] or self.counts["present"] or self._continues)
 
     async def run(self, client: Client, pages: Pages) -> None:
         loop, saves = asyncio.get_running_loop(), 0

@@ -174,6 +174,19 @@ class TextLines:
             found.pop()
         return found
 
+    def first_bytes(self, pause_s: float) -> bytes:
+        """The unpacked beginning of the file, which need not be text. It is read again later."""
+        with self._explaining():
+            self._unpack()
+            return self._content.head(_HEAD_BYTES, pause_s)
+
+    @contextmanager
+    def as_bytes(self) -> Iterator[BinaryIO]:
+        """The unpacked content, instead of its lines."""
+        with self._explaining():
+            self._unpack()
+            yield io.BufferedReader(self._content, _BLOCK_BYTES)
+
     def call_before_read(self, callback: Callable[[], None]) -> None:
         """From now on call this before each read of the file, which may block until more arrives."""
         self._file.before_read = callback
@@ -186,12 +199,15 @@ class TextLines:
         """From the start yield lines longer than 64 Ki characters in pieces, instead of refusing them."""
         self._in_pieces = True
 
+    def _unpack(self) -> None:
+        if self._content is self._file and self._file.head(_MAGIC_BYTES_MIN).startswith(_GZIP):
+            self._content = _Arriving(_Unpacked(self._file))
+
     def _open(self) -> None:
         if self._opened:
             return
         self._opened = True
-        if self._file.head(_MAGIC_BYTES_MIN).startswith(_GZIP):
-            self._content = _Arriving(_Unpacked(self._file))
+        self._unpack()
         self.encoding = _encoding_of(self._content.head(_MAGIC_BYTES_MIN), self.encoding)
 
     @property

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from holdfast_cli.app import root
 from holdfast_cli.commands import CommandError
 from holdfast_cli.shell.history import FileHistory
-from holdfast_cli.warm import database
+from holdfast_cli.warm import drivers
 
 SECRET = "5e" * 24
 TOKEN = f"holdfast_3f9c2a7b10d4e865_{SECRET}"
@@ -52,7 +52,7 @@ def test_a_failure_shows_and_stores_no_secret(contexts, words, output):
 def test_a_password_with_an_at_sign_does_not_reach_the_database_driver():
     """It would take the rest for a host, and name it."""
     with pytest.raises(CommandError, match="write it as %40"):
-        database._engine(f"postgresql://me:a@{PASSWORD}@db/x")
+        drivers.engine_of(f"postgresql://me:a@{PASSWORD}@db/x")
 
 
 def test_a_secret_that_is_in_a_context_already_is_not_shown(contexts):

@@ -5,6 +5,8 @@
 3. TAGGED and JSON that names its types.
 
 The marks make the last two a miss for earlier versions, which would take a date for a string.
+
+`holdfast warm` knows no return type. It writes ROW in place of TAGGED, and the reader converts that value.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from holdfast.patterns._values.tagged import Tagged, Tree
 
 TYPED: Final = RESERVED + b"typed:"
 TAGGED: Final = RESERVED + b"tagged:"
+ROW: Final = RESERVED + b"row:"
 AS_IT_IS: Final = b"\t"
 """Ends plain JSON that the return type must not convert: a list from `-> tuple`. Others see white space."""
 
@@ -33,6 +36,7 @@ class DefaultSerializer:
 
     def __init__(self, returned: ReturnType) -> None:
         self._read = typed.reader(returned)
+        self._convert = typed.converter(returned)
         self._is_json = returned.is_json
         self._tries_typed = not returned.is_json and typed.is_passive(returned)
         self._typed_mark = b"%b%b:" % (TYPED, digest(map(label_of, returned.classes)).encode())
@@ -60,6 +64,8 @@ class DefaultSerializer:
             return self._read(data[len(self._typed_mark) :])
         if data.startswith(TAGGED):
             return self._tagged.loads(data[len(TAGGED) :])
+        if data.startswith(ROW):
+            return self._convert(self._tagged.loads(data[len(ROW) :]))
         return json.loads(data) if data.endswith(AS_IT_IS) else self._read(data)
 
     def _gives(self, data: bytes, tree: Tree) -> bool:

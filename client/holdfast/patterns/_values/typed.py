@@ -19,10 +19,26 @@ def reader(returned: ReturnType) -> Callable[[bytes], Any]:
     if returned.is_json:
         return json.loads
     with contextlib.suppress(Exception):  # each library has types that it refuses
-        if any(hasattr(kind, "__pydantic_validator__") for kind in returned.classes):
+        if _has_models(returned):
             return _pydantic_reader(returned.annotation)
         return msgspec.json.Decoder(returned.annotation).decode
     return _refuse
+
+
+def converter(returned: ReturnType) -> Callable[[Any], Any]:
+    """Its result makes a value of the type from a row of a database, or raises an exception."""
+    if returned.is_json:
+        return lambda row: row
+    with contextlib.suppress(Exception):
+        if _has_models(returned):
+            import pydantic  # the program has imported it
+
+            return pydantic.TypeAdapter(returned.annotation).validate_python
+    return lambda row: msgspec.convert(row, returned.annotation)
+
+
+def _has_models(returned: ReturnType) -> bool:
+    return any(hasattr(kind, "__pydantic_validator__") for kind in returned.classes)
 
 
 def is_passive(returned: ReturnType) -> bool:

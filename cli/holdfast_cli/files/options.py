@@ -1,0 +1,68 @@
+"""The options that say how to read a file. `holdfast load` and `holdfast warm` have the same."""
+
+from __future__ import annotations
+
+import codecs
+
+import click
+
+from holdfast_cli.commands import Function
+from holdfast_cli.files.opening import FORMATS
+from holdfast_cli.files.tables import SEPARATOR_NAMES
+
+
+def _separator(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    """The character that a user names. click calls it."""
+    if text is None or len(text) == 1:
+        return text
+    named = {name: sign for sign, name in SEPARATOR_NAMES.items()} | {"\\t": "\t"}
+    if text.lower() not in named:
+        raise click.BadParameter(f"{text!r} is neither one character nor one of {', '.join(named)}")
+    return named[text.lower()]
+
+
+def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
+    """The name of a text encoding that Python knows. click calls it."""
+    try:
+        return name if name is None else codecs.lookup(name).name
+    except LookupError:
+        raise click.BadParameter(
+            f"{name!r} is not known; names are such as cp1252, latin-1, utf-16-le"
+        ) from None
+
+
+def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None) -> tuple[str, ...] | None:
+    """The names of the columns in order. click calls it."""
+    return None if names is None else tuple(names.split(","))
+
+
+_OPTIONS = (
+    click.option("--format", "form", type=click.Choice(FORMATS), help="Of the file. Default: found out."),
+    click.option(
+        "--separator", metavar="CHARACTER", callback=_separator,
+        help="Between the cells of a table: a character, or comma, semicolon, tab, pipe. Default: found out.",
+    ),
+    click.option(
+        "--header/--no-header", default=None, help="Whether a table has column names. Default: found out."
+    ),
+    click.option(
+        "--columns", metavar="NAME,...", callback=_columns,
+        help="What the columns of a table are, in order: key, value, ttl, ttl_ms, key_b64, value_b64, or -"
+        " for one that is not used.",
+    ),
+    click.option(
+        "--encoding", metavar="NAME", callback=_encoding,
+        help="Of a file that is neither UTF-8 nor has a byte-order mark, such as cp1252.",
+    ),
+    click.option(
+        "--redis-db", type=click.IntRange(min=0), metavar="N",
+        help="Of a dump of Redis, read only this database. Default: the first; keys of others are reported.",
+    ),
+)  # fmt: skip
+
+
+def file_options(function: Function) -> Function:
+    """Adds them to a command, which receives them by the names of the fields of `Asked`."""
+    for option in reversed(_OPTIONS):
+        function = option(function)
+    return function

@@ -1,0 +1,110 @@
+"""A key of Redis becomes a row: a string as it is, a collection as JSON, with the time that it has left.
+
+Invariant: every key of the chosen database gives a `Row`, a `BadRow` or the remark EXPIRED.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.rows import BadRow, Number, Remark, Row, check_sizes, json_text, ttl_ms_of
+
+EXPIRED: Final = "the key has expired and is left out"
+ADVICE: Final = "load a snapshot, as `redis-cli --rdb dump.rdb` writes it"
+_REPLACEMENT: Final = "\ufffd".encode()
+STORED_TYPES: Final = ("string", "hash", "list", "set", "zset")
+
+
+class RedisKey(NamedTuple):
+    """One key of a dump.
+
+    Attributes:
+        line: where it begins. In a snapshot: the number of the key.
+        db: the number of its database.
+        name: the key.
+        kind: its type in Redis.
+        value: the bytes of a string. Otherwise what JSON can hold, in which text may be bytes.
+        expires_ms: since 1970. None: never.
+        is_of_text: the tool wrote text, and may have replaced bytes that are none.
+    """
+
+    line: int
+    db: int
+    name: bytes
+    kind: str
+    value: Any
+    expires_ms: int | None
+    is_of_text: bool = False
+
+
+def now_ms() -> int:
+    """The clock of `RedisKey.expires_ms`."""
+    return time.time_ns() // 1_000_000
+
+
+def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> Iterator[Row | BadRow]:
+    """The rows of one database. db None: that of the first key, and keys of others are bad rows."""
+    first = db
+    for key in keys:
+        if isinstance(key, BadRow):
+            yield key
+            continue
+        first = key.db if first is None else first
+        if db is not None and key.db != db:
+            continue
+        left_ms = None if key.expires_ms is None else key.expires_ms - now_ms()
+        if left_ms is not None and left_ms <= 0:
+            remark(key.line, EXPIRED, f"{key.name[:80]!r}: {EXPIRED}")
+            continue
+        try:
+            yield _row(key, first, left_ms)
+        except RowError as problem:
+            yield BadRow(key.line, f"{key.name[:80]!r}: {problem}", problem.cause)
+
+
+def _row(key: RedisKey, db: int, left_ms: int | None) -> Row:
+    if key.db != db:
+        raise RowError(
+            f"it is in database {key.db} of Redis, not in {db}",
+            "load each database into a namespace of its own, with --redis-db",
+        )
+    value = _value(key)
+    check_sizes(key.name, value)
+    if key.is_of_text and _REPLACEMENT in key.name + value:
+        raise RowError("the tool has replaced binary data by U+FFFD", ADVICE)
+    return Row(key.line, key.name, value, None if left_ms is None else ttl_ms_of(str(left_ms)))
+
+
+def _value(key: RedisKey) -> bytes:
+    if key.kind not in STORED_TYPES:
+        raise RowError(f"a {key.kind} is not stored", "only strings, hashes, lists, sets and sorted sets are")
+    if isinstance(key.value, bytes):
+        return key.value
+    try:
+        return json_text(_as_text(key.value)).encode()
+    except UnicodeError:
+        raise RowError(f"the {key.kind} has binary data, which JSON cannot hold") from None
+    except RecursionError:
+        raise RowError("not JSON: too many levels") from None
+
+
+def _as_text(value: Any) -> Any:
+    if isinstance(value, bytes):
+        return value.decode()
+    if isinstance(value, float):  # a score; JSON has no number for infinity
+        return str(value) if abs(value) == float("inf") else Number(value)
+    if isinstance(value, list | tuple):
+        return [_as_text(item) for item in value]
+    if type(value) is dict:
+        return {_as_text(name): _as_text(item) for name, item in value.items()}
+    return value
+
+
+def collection(kind: str, content: Any) -> Any:
+    """Gives sets, and dicts of members and scores, the order that they have in a row."""
+    if kind == "zset":
+        return sorted(content.items(), key=lambda pair: (pair[1], pair[0]))
+    return sorted(content) if kind == "set" else content

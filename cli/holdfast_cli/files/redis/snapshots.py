@@ -1,0 +1,75 @@
+"""Reads dump.rdb with rdb-py, which follows the many encodings of Redis's versions.
+
+The library needs a path, leaves out streams and values of modules, and does not verify the checksum.
+"""
+
+from __future__ import annotations
+
+import gzip
+import re
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.redis.keys import ADVICE, RedisKey, collection
+
+BEGINS: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
+# The library calls the rest of the file its checksum. `redis-cli --rdb -` adds a mark to it.
+_END: Final = re.compile(rb".{0,8}([0-9a-f]{40})?\s*", re.DOTALL)
+
+
+def read(content: BinaryIO) -> Iterator[RedisKey]:
+    """Checks a copy of the whole snapshot before it returns. Raises FileError."""
+    try:
+        from rdb import RdbDecoder  # an extra
+    except ImportError:
+        raise FileError("a snapshot of Redis needs the extra `redis`: pip install rdb-py") from None
+    try:
+        with tempfile.TemporaryDirectory(prefix="holdfast-", ignore_cleanup_errors=True) as folder:
+            path = Path(folder, "dump.rdb")
+            with path.open("wb") as copy:
+                shutil.copyfileobj(content, copy)
+            missing = _check(RdbDecoder, path)
+            return _keys(RdbDecoder(path), missing)  # it keeps the file open
+    except gzip.BadGzipFile:
+        raise  # `content` explains it
+    except OSError as problem:
+        raise FileError(f"cannot copy the snapshot to {tempfile.gettempdir()} (TMPDIR): {problem}") from None
+
+
+def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, int]:
+    """Counts the keys of each database that the library leaves out."""
+    missing: dict[int, int] = {}
+    db = 0
+    try:
+        for item in decoder(path):
+            if item["type"] == "select_db":
+                db = item["db"]
+            elif item["type"] == "resize_db":
+                missing[db] = min(item["db_size"], path.stat().st_size)
+            elif "expiry" in item:
+                missing[db] = missing.get(db, 0) - 1
+            elif item["type"] == "checksum" and _END.fullmatch(item["checksum"]):
+                return missing
+    except ValueError as problem:
+        raise FileError(f"the snapshot of Redis is cut off, damaged or too new: {problem}") from None
+    raise FileError(f"something follows the snapshot, as in an append-only file or joined files: {ADVICE}")
+
+
+def _keys(items: Iterator[Any], missing: dict[int, int]) -> Iterator[RedisKey]:
+    db = number = 0
+    for item in items:
+        if item["type"] == "select_db":
+            db = item["db"]
+            for _ in range(missing.get(db, 0)):
+                number += 1
+                yield RedisKey(number, db, b"?", "stream or value of a module", None, None)
+        elif "expiry" in item:
+            number += 1
+            kind, content = item["type"], item.get("value", item.get("values", item.get("members")))
+            if kind == "sorted_set":
+                kind, content = "zset", {member: score for score, member in content}
+            yield RedisKey(number, db, item["key"], kind, collection(kind, content), item["expiry"])

@@ -1,0 +1,194 @@
+"""Runs a query once and streams its rows, with the same Python values from each driver.
+
+SQLAlchemy converts values only for columns that a program declares, so the differences are evened out here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from holdfast_cli.commands import CommandError
+
+FETCH_ROWS: Final = 200
+
+# The drivers for a URL that names none: the first that is installed.
+_DRIVERS: Final = {
+    "postgresql": {"psycopg": "psycopg", "psycopg2": "psycopg2", "pg8000": "pg8000", "asyncpg": "asyncpg"},
+    "mysql": {"mysqldb": "MySQLdb", "pymysql": "pymysql"},
+    "mariadb": {"mysqldb": "MySQLdb", "pymysql": "pymysql"},
+}
+# These would commit some statements at once. Elsewhere the transaction is rolled back.
+_READ_ONLY: Final = {
+    "sqlite": "PRAGMA query_only = ON",
+    "mysql": "SET SESSION TRANSACTION READ ONLY",
+    "mariadb": "SET SESSION TRANSACTION READ ONLY",
+}
+_POSTGRESQL_JSON: Final = (114, 3802)
+_MYSQL_JSON: Final = 245
+
+
+class Unreadable:
+    """In place of a value that Python cannot hold, such as the date `infinity`."""
+
+    def __init__(self, why: str) -> None:
+        self.why = why
+
+    def __repr__(self) -> str:
+        return f"<{self.why}>"
+
+
+class Result(NamedTuple):
+    """The answer to a query. is_json: for each column, whether the database calls it JSON."""
+
+    names: list[str]
+    is_json: list[bool]
+    rows: Iterator[list[Any]]
+
+
+def engine_of(url: str) -> Any:
+    """Does not connect yet. Raises CommandError."""
+    scheme, _, rest = url.partition("://")
+    scheme = {"postgres": "postgresql", "sqlite+aiosqlite": "sqlite"}.get(scheme, scheme)
+    if drivers := _DRIVERS.get(scheme):
+        installed = (name for name, module in drivers.items() if find_spec(module))
+        scheme += "+" + next(installed, next(iter(drivers)))
+    if scheme.startswith("sqlite") and "?" not in rest and rest[1:] and not Path(rest[1:]).exists():
+        raise CommandError(f"there is no database at {rest[1:]}")  # SQLite would create it
+    if re.match(r"[^/:]*:[^@]*@[^/?]*@", rest):  # the driver would name the rest as an unknown host
+        raise CommandError("--database has an @ in its password: write it as %40")
+    try:
+        import sqlalchemy as sql  # an extra
+
+        address = sql.make_url(f"{scheme}://{rest}" if "://" in url else url)
+        if not address.get_dialect().is_async:
+            return sql.create_engine(address, poolclass=sql.NullPool)
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        return create_async_engine(address, poolclass=sql.NullPool)
+    except ImportError as problem:
+        needs = "the extra `sql` of holdfast-cache, and the driver of the database, such as psycopg"
+        raise CommandError(f"--database needs {needs}: {problem}") from None
+    except Exception:  # noqa: BLE001 - its message may show the password
+        raise CommandError(
+            "--database is no URL such as postgresql://USER@HOST/NAME or sqlite:///FILE, or SQLAlchemy does"
+            " not know its driver or an option in it"
+        ) from None
+
+
+def execute(engine: Any, query: str, take: Callable[[Result], None], *, keeps_json_text: bool) -> None:
+    """Passes the result to `take`, and closes the connection. It blocks. Raises CommandError.
+
+    Args:
+        engine: from `engine_of`.
+        query: a SELECT.
+        take: reads the rows.
+        keeps_json_text: do not parse JSON that the driver returns as text.
+    """
+
+    def ask(connection: Any) -> None:
+        with _started(connection, query) as found:
+            take(_result(found, connection.dialect.name, keeps_json_text=keeps_json_text))
+
+    async def ask_async() -> None:
+        async with engine.connect() as connection:
+            await connection.run_sync(ask)
+
+    try:
+        if engine.dialect.is_async:
+            asyncio.run(ask_async())
+        else:
+            with engine.connect() as connection:
+                ask(connection)
+    except CommandError:
+        raise
+    except Exception as problem:  # noqa: BLE001 - drivers raise more than the errors of the DB-API
+        cause = str(getattr(problem, "orig", None) or problem).partition("\n")[0] or type(problem).__name__
+        raise CommandError(f"the database says: {cause}") from None
+
+
+def _started(connection: Any, query: str) -> Any:
+    import sqlalchemy as sql  # `engine_of` has found it
+
+    dialect = connection.dialect
+    if dialect.name in _READ_ONLY:
+        connection.exec_driver_sql(_READ_ONLY[dialect.name])
+    _survive_unreadable_values(dialect.driver, connection.connection.driver_connection)
+    statement = sql.text(query.strip().rstrip(";").replace(":", r"\:"))
+    return connection.execution_options(yield_per=FETCH_ROWS).execute(statement)
+
+
+def _result(found: Any, database: str, *, keeps_json_text: bool) -> Result:
+    if not found.returns_rows:
+        raise CommandError("--query must be a SELECT")
+    types = [column[1] for column in found.cursor.description]
+    if database in ("mysql", "mariadb"):
+        is_json = [kind == _MYSQL_JSON for kind in types]
+        parsed = [] if keeps_json_text else [at for at in range(1, len(types)) if is_json[at]]
+    else:
+        is_json, parsed = [database == "postgresql" and kind in _POSTGRESQL_JSON for kind in types], []
+
+    def values(row: Any) -> list[Any]:
+        return [
+            json.loads(value) if at in parsed and value else _plain(value) for at, value in enumerate(row)
+        ]
+
+    return Result(list(found.keys()), is_json, map(values, found))
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, memoryview | bytearray):
+        return bytes(value)
+    if isinstance(value, UUID):  # asyncpg has a subclass
+        return UUID(int=value.int)
+    return [_plain(item) for item in value] if isinstance(value, list) else value
+
+
+def _survive_unreadable_values(driver: str, connection: Any) -> None:
+    """These drivers would end the whole query at one value that they cannot convert."""
+    if driver == "pysqlite":
+        connection.text_factory = _guarded(bytes.decode, UnicodeError)
+    elif driver == "psycopg":
+        from psycopg import DataError, pq
+
+        for name in ("date", "time", "timetz", "timestamp", "timestamptz", "interval"):
+            adapters = connection.adapters
+            loader = adapters.get_loader(adapters.types[name].oid, pq.Format.TEXT)
+            adapters.register_loader(name, _guarded_loader(loader, DataError))
+    elif driver == "psycopg2":
+        from psycopg2 import extensions
+
+        for name in ("PYDATE", "PYDATETIME", "PYDATETIMETZ", "PYINTERVAL"):
+            caster = getattr(extensions, name)
+            guarded = _guarded(caster, (ValueError, OverflowError))
+            extensions.register_type(extensions.new_type(caster.values, name, guarded), connection)
+
+
+def _guarded_loader(loader: Any, error: type[Exception]) -> type:
+    from psycopg.adapt import Loader
+
+    class Guarded(Loader):
+        def __init__(self, *arguments: Any) -> None:
+            super().__init__(*arguments)
+            self._load = _guarded(loader(*arguments).load, error)
+
+        def load(self, data: Any) -> Any:
+            return self._load(data)
+
+    return Guarded
+
+
+def _guarded(convert: Callable[..., Any], errors: Any) -> Callable[..., Any]:
+    def guarded(*arguments: Any) -> Any:
+        try:
+            return convert(*arguments)
+        except errors as problem:
+            return Unreadable(str(problem))
+
+    return guarded

@@ -1,0 +1,166 @@
+"""holdfast_cli.warm.command: which rows of SQLite and of files are stored, and what the user is told."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+from holdfast._shared.cached_values import ESCAPED, LOADING
+from holdfast.errors import Reason
+from holdfast_cli.files.redis import keys
+from holdfast_cli.warm import warming
+
+from tests.unit.holdfast_cli.console import Console
+
+
+class Warm(Console):
+    """A fake cluster and a database with one table."""
+
+    def __init__(self, folder) -> None:
+        super().__init__()
+        self.path, self.state = folder / "db", folder / "state"
+        self.url = f"sqlite:///{self.path}"
+        self.sql("CREATE TABLE t (id, value)")
+
+    def sql(self, statement: str) -> list:
+        with closing(sqlite3.connect(self.path, timeout=0)) as database, database:
+            return database.execute(statement).fetchall()
+
+    def warm(self, query: str = "SELECT * FROM t", *words: str):
+        return self.run("warm", "--database", self.url, "--query", query, "--ttl", "1h", "-o", "json", *words)
+
+    def stored(self) -> dict[str, str]:
+        rows = map(json.loads, self.run("scan", "-o", "json").stdout.splitlines())
+        return {row["key"]: row["value"] for row in rows}
+
+
+@pytest.fixture
+def console(tmp_path):
+    return Warm(tmp_path)
+
+
+def interrupt_after_a_page(monkeypatch):
+    """As Ctrl-C does, once."""
+    save = warming.Warming.save
+
+    def interrupted(self):
+        monkeypatch.setattr(warming.Warming, "save", save)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(warming.Warming, "save", interrupted)
+
+
+@pytest.mark.parametrize("scheme", ["sqlite", "sqlite+aiosqlite"])
+def test_the_first_row_of_a_key_wins_and_others_are_named(console, scheme):
+    """First in the query's order. Equal rows are no conflict."""
+    console.sql("INSERT INTO t VALUES (1, 1), (1, 2), (1, 3), (2, 5), (2, 5)")
+    console.url = f"{scheme}:///{console.path}"
+
+    result = console.warm("SELECT * FROM t ORDER BY value DESC; ")
+
+    assert (result.exit_code, console.stored()) == (0, {"1": "3", "2": "5"})
+    assert "2 rows differ from an earlier row of their key, such as b'1'" in result.stderr
+
+
+def test_bad_rows_do_not_stop_the_others(console):
+    """No key, no value, text that is not UTF-8, a key and a value that are too long."""
+    bad = "(NULL, 1), (NULL, 2), (2, NULL), (3, CAST(x'ff' AS TEXT))"
+    bad += ", (hex(zeroblob(600)), 1), (4, zeroblob(2e6))"
+    console.sql(f"INSERT INTO t VALUES (1, 1), {bad}, (5, 5)")
+
+    result = console.warm()
+
+    assert (result.exit_code, json.loads(result.stdout)) == (1, {"added": 2, "present": 0, "bad": 6})
+    assert console.stored() == {"1": "1", "5": "5"}
+
+
+def test_bytes_are_never_taken_for_a_mark(console):
+    """Readers would wait for a load that nobody makes."""
+    console.sql(f"INSERT INTO t VALUES (1, x'{LOADING.hex()}')")
+    console.warm()
+
+    assert console.run("get", "1", "--raw").stdout_bytes == ESCAPED + LOADING
+
+
+def test_it_fails_if_nothing_is_stored(console):
+    """Without rows, and in a full namespace. Keys that are there already are a success."""
+    empty = console.warm()
+    console.sql("INSERT INTO t VALUES (1, 1)")
+    console.fake.fail_next("put", Reason.OUT_OF_SPACE)
+
+    assert (empty.exit_code, json.loads(empty.stdout)["added"]) == (1, 0)
+    assert "nothing was stored" in empty.stderr
+    assert [console.warm().exit_code for _ in range(3)] == [3, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("query", "why"),
+    [
+        ("SELECT id, value, value FROM t", "each with its own name"),
+        ("WITH x AS (SELECT 1) DELETE FROM t RETURNING id, value", "readonly"),
+        ("SELECT id, iif(id = 1, value, abs(-9223372036854775806 - id)) AS value FROM t", "overflow"),
+    ],
+)
+def test_a_query_that_fails_changes_nothing(console, query, why):
+    """Neither in the database nor in the cache."""
+    console.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+
+    assert why in console.warm(query).stderr
+    assert (console.stored(), len(console.sql("SELECT * FROM t"))) == ({}, 2)
+
+
+def test_the_query_has_ended_before_rows_are_written(console, monkeypatch):
+    """At a low rate, an open query would keep writers out of SQLite."""
+    console.sql(
+        "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 700) INSERT INTO t SELECT i, i FROM n"
+    )
+    monkeypatch.setattr(warming.Warming, "save", lambda _: console.sql("DELETE FROM t"))
+
+    assert json.loads(console.warm("SELECT * FROM t", "--rate", "1000000").stdout)["added"] == 700
+
+
+def test_it_continues_although_rows_come_in_another_order(console, monkeypatch):
+    """No row is missed, and those before the interruption are not written again."""
+    console.sql(
+        "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 300) INSERT INTO t SELECT i, i FROM n"
+    )
+    words = "SELECT * FROM t ORDER BY random()", "--state", str(console.state), "--rate", "1000000"
+    interrupt_after_a_page(monkeypatch)
+
+    assert console.warm(*words).exit_code == 4
+    assert json.loads(console.warm(*words).stdout) == {"added": 100, "present": 0, "bad": 0}
+    assert (len(console.stored()), console.state.exists()) == (300, False)
+
+
+def test_a_position_of_an_earlier_version_begins_again(console):
+    """It was a key in the database's order, in which 9 comes before 10."""
+    console.sql("INSERT INTO t VALUES (9, 9), (10, 10)")
+    job = repr((console.url, "SELECT * FROM t", None, None, None, "", "default"))
+    console.state.write_text(json.dumps({hashlib.sha256(job.encode()).hexdigest(): 9}))
+
+    assert console.warm("SELECT * FROM t", "--state", str(console.state)).exit_code == 0
+    assert console.stored() == {"9": "9", "10": "10"}
+
+
+def test_a_file_takes_the_options_of_load(console):
+    """Also from a pipe."""
+    words = ["--file", "-", "--header", "--columns", "-,key,value", "--encoding", "cp1252", "--prefix", "d/"]
+
+    assert console.run("warm", *words, stdin="n,id,state\n1,a,Tür\n".encode("cp1252")).exit_code == 0
+    assert console.stored() == {"d/a": "Tür"}
+
+
+def test_keys_that_expire_during_an_interruption_do_not_shift_the_position(console, tmp_path, monkeypatch):
+    """Or as many later keys would be missed."""
+    dump = tmp_path / "dump"
+    dump.write_text("SET first 1 PXAT 5000\n" + "".join(f"SET k{n} 1\n" for n in range(299)))
+    words = ["warm", "--file", str(dump), "--state", str(console.state), "--rate", "1000000"]
+    monkeypatch.setattr(keys, "now_ms", lambda: 0)
+    interrupt_after_a_page(monkeypatch)
+    console.run(*words)
+    monkeypatch.setattr(keys, "now_ms", lambda: 6000)
+
+    assert console.json(*words) == {"added": 100, "present": 0, "bad": 0}
