@@ -37,8 +37,9 @@ class DriverConnection:
     @property
     def has_written(self) -> bool:
         if self._was_open:
+            driver = type(self._connection).__module__.partition(".")[0]
             warn_once(
-                f"A value was not cached, because a {type(self._connection).__module__} connection was in a "
+                f"A value was not cached, because a connection of {driver} was in a "
                 "transaction, which may have uncommitted or outdated rows. If that is always so, use "
                 "autocommit, or commit before you call the cached function."
             )
