@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextvars
+import functools
+import threading
 import types
 
 import pytest
@@ -142,3 +144,22 @@ def test_a_connection_of_a_plain_driver_is_cached_only_outside_transactions(engi
         assert price() == 20
         connection.rollback()
         assert (price(), price(), len(loads)) == (10, 10, 2)
+
+
+@pytest.mark.parametrize("place", ["argument", "closure"])
+def test_a_session_of_the_caller_is_not_used_in_the_background(client, place):
+    """With it, a stale value counts as missing."""
+    threads = []
+
+    def load(_):
+        threads.append(threading.current_thread())
+        return len(threads)
+
+    options = {"prefix": "price/", "ttl": 10, "stale_for": 600}
+    function, cache = cached(client, key=lambda _: 1, **options)(load), BlockingCached(client, **options)
+    for expected in (1, 2):
+        with orm.Session() as session:
+            by_closure = functools.partial(cache.get_or_set, 1, lambda: load(session))
+            assert (function(session) if place == "argument" else by_closure()) == expected
+        client.advance(20_000)
+    assert set(threads) == {threading.current_thread()}

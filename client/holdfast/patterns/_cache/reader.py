@@ -192,7 +192,7 @@ class Reader:
         """If not, a stale value counts as missing. A session among the arguments is its caller's alone."""
         if not self._settings.refreshes:
             return False
-        with transactions.view((*loader.args, *loader.kwargs.values())) as view:
+        with transactions.view(loader.arguments) as view:
             return not view.is_in_arguments
 
     def _may_refresh(self, caller: Caller, ticket: Ticket) -> bool:

@@ -52,7 +52,7 @@ def _install(library: str) -> None:
 
 
 def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
-    """The readers that the function can reach, and whether an argument holds one."""
+    """The readers that the function can reach, and `View.is_in_arguments`."""
     arguments, given = tuple(arguments), None
     readers: list[Reader] = []
     # Another thread may change an object meanwhile, and classes can be odd. The hooks work without a search.
@@ -60,7 +60,8 @@ def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
         given = search.in_arguments(arguments[1:])
     with contextlib.suppress(Exception):
         readers.extend(search.in_reach(arguments))
-    return [*(given or ()), *readers], given is not None
+    is_in_arguments = given is not None or any(isinstance(each, Record) for each in readers)
+    return [*(given or ()), *readers], is_in_arguments
 
 
 @contextlib.contextmanager

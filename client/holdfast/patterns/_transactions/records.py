@@ -160,7 +160,8 @@ class View:
     Attributes:
         since_ms: what it reads has every commit that ended before this time. Infinite without a transaction.
         has_written: it may read rows that are not committed.
-        is_in_arguments: an argument is or holds a session or a connection, open or not.
+        is_in_arguments: an argument is or holds a session or a connection, open or not; or the function
+            leads to a session, as a closure does.
     """
 
     def __init__(self) -> None:
