@@ -5,6 +5,7 @@ Invariant: stored bytes cause no import. They can only name a class that the pro
 
 from __future__ import annotations
 
+import builtins
 import sys
 from typing import Any
 from weakref import WeakSet
@@ -50,5 +51,5 @@ class KnownClasses:
 
     def _declare(self, returned: ReturnType) -> None:
         self._declared |= returned.classes
-        self._names |= returned.names
+        self._names |= returned.names - vars(builtins).keys()
         self._by_label |= {label_of(kind): kind for kind in returned.classes}

@@ -35,6 +35,7 @@ from hypothesis import strategies as st
 
 T = TypeVar("T")
 UserId = NewType("UserId", UUID)
+MISSES = (KeyError, ValueError, msgspec.DecodeError)
 TICKS = itertools.count()
 TWICE = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 
@@ -249,7 +250,7 @@ def test_plain_json_is_stored_as_before(annotation):
 def test_plain_json_of_others_is_read_by_the_type_or_not_at_all(annotation, data, value):
     """None stands for a miss."""
     if value is None:
-        with pytest.raises(ValueError):  # noqa: PT011
+        with pytest.raises(MISSES):
             Codec(annotation, None).decode(data)
     else:
         assert_same(Codec(annotation, None).decode(data), value)
@@ -321,7 +322,7 @@ def test_a_value_of_a_class_that_has_changed_is_a_miss(form, monkeypatch):
     kind, codec = deploy(("since", Any))
     data = codec.encode(kind(1 if form == "typed" else TWICE), b"k").data
     assert deploy(("since", Any))[1].decode(data)
-    with pytest.raises((KeyError, ValueError)):
+    with pytest.raises(MISSES):
         deploy(("since", Any), ("is_blocked", bool, False))[1].decode(data)
 
 
