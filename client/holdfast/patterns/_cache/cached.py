@@ -121,7 +121,6 @@ class Cached(Generic[K, V]):
         self.counts: Counter[str] = Counter()
         self._client, self._store = client, store
         self._settings = settings = Settings(prefix, ttl, options)
-        self._serializer = serializer
         self._codec = Codec(serializer, load or load_many, is_batch=load is None and load_many is not None)
         one = load and Loader(load, "key", self._codec)
         many = load_many and Loader(load_many, "keys", self._codec)
@@ -153,8 +152,7 @@ class Cached(Generic[K, V]):
             tags: further tags of this value.
         """
         check_function(load, "load")
-        has_type = self._serializer is not None or self._loader_of_one is not None
-        loader = Loader(load, "call", self._codec if has_type else Codec(None, load), ttl=_checked(ttl))
+        loader = Loader(load, "call", self._codec.for_call(load), ttl=_checked(ttl))
         value: V = (await self._fetch(self._wanted(key, tags), loader)).value  # type: ignore[assignment]
         return value
 

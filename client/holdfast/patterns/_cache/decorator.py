@@ -93,7 +93,7 @@ class _Calls:
         values = bound.arguments.values()
         name = arguments.key_of(values) if self._key is None else self._key(*bound.args, **bound.kwargs)
         # Earlier releases would take an entry with a header for the value, unless they expect JSON.
-        shape = arguments.shape_of(values) if self._key is None and self.cache._serializer is None else ""
+        shape = arguments.shape_of(values) if self._key is None and self.cache._codec.is_default else ""
         names = (
             tags.names_of(settings.tags(*bound.args, **bound.kwargs)) if settings.tags and with_tags else ()
         )

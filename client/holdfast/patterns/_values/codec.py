@@ -13,12 +13,13 @@ from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast.patterns._errors import BadValueError, ChangedValueWarning
 from holdfast.patterns._values.default import DefaultSerializer
 from holdfast.patterns._values.differences import difference
-from holdfast.patterns._values.return_types import ReturnType
+from holdfast.patterns._values.return_types import ReturnType, annotation_of
 from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
 from holdfast.patterns._values.standard_types import Unsupported
 
 log = logging.getLogger("holdfast.patterns")
 
+_FOR_CALLS_MAX: Final = 1000
 _CURE: Final = "return a dataclass, a pydantic model or standard types, or pass `serializer=PICKLE`"
 
 
@@ -53,13 +54,36 @@ class Codec:
         self._own: Serializer[Any] | None = serializer if is_own else None
         self._type, self._function, self._is_batch = serializer, function, is_batch
         self._warned: set[str] = set()
+        self._for_calls: dict[tuple[Any, int], Codec] = {}
+
+    @property
+    def is_default(self) -> bool:
+        """Whether the caller has chosen no `dumps` and `loads`."""
+        return self._own is None
+
+    def for_call(self, load: Callable[[], Any]) -> Codec:
+        """The codec for a loader of a single call. Its return type counts if this one has no other source."""
+        if self._type is not None or self._function is not None:
+            return self
+        annotation, namespace = annotation_of(load)
+        if annotation is Any:
+            return self
+        name = annotation if isinstance(annotation, type) else repr(annotation), id(namespace)
+        if (codec := self._for_calls.get(name)) is None:
+            codec = Codec(None, None)
+            codec._default = DefaultSerializer(ReturnType(annotation, namespace), may_use_typed=False)
+            if len(self._for_calls) < _FOR_CALLS_MAX:
+                self._for_calls[name] = codec
+        return codec
 
     @functools.cached_property
     def _default(self) -> DefaultSerializer:
         """Made at the first use: the return type may name a class that is defined after the function."""
         if self._type is not None:
-            return DefaultSerializer(ReturnType(self._type, {}))
-        return DefaultSerializer(ReturnType.of(self._function, is_batch=self._is_batch))
+            returned = ReturnType(self._type, {})
+        else:
+            returned = ReturnType(*annotation_of(self._function), is_batch=self._is_batch)
+        return DefaultSerializer(returned, may_use_typed=True)
 
     def encode(self, value: Any, key: bytes) -> Encoded:
         """Raises BadValueError."""

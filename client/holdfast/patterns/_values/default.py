@@ -32,13 +32,13 @@ AS_IT_IS: Final = b"\t"
 
 
 class DefaultSerializer:
-    """See the module docstring."""
+    """may_use_typed: every reader of the values has this return type."""
 
-    def __init__(self, returned: ReturnType) -> None:
+    def __init__(self, returned: ReturnType, *, may_use_typed: bool) -> None:
         self._read = typed.reader(returned)
         self._convert = typed.converter(returned)
         self._is_json = returned.is_json
-        self._tries_typed = not returned.is_json and typed.is_passive(returned)
+        self._tries_typed = may_use_typed and not returned.is_json and typed.is_passive(returned)
         self._typed_mark = b"%b%b:" % (TYPED, digest(map(label_of, returned.classes)).encode())
         self._tagged = Tagged(KnownClasses(returned))
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 import builtins
 import sys
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakValueDictionary
 
 from holdfast.patterns._values.classes import label_of
 from holdfast.patterns._values.return_types import ReturnType
 
-_cached_here: WeakSet[type] = WeakSet()
+_cached_here: WeakValueDictionary[str, type] = WeakValueDictionary()
 
 
 class KnownClasses:
@@ -28,13 +28,13 @@ class KnownClasses:
     def add(self, kind: type) -> str:
         """Notes a class that the function has returned. Returns its label."""
         label = label_of(kind)
-        if self._by_label.get(label) is not kind:
-            self._by_label[label] = kind
-            _cached_here.add(kind)
+        self._by_label[label] = _cached_here[label] = kind
         return label
 
     def find(self, label: str) -> type:
         """Raises KeyError if the class is not loaded, is not expected, or has changed."""
+        if label not in self._by_label and (cached := _cached_here.get(label)):
+            return cached
         if label not in self._by_label:
             module, name = label.rpartition(":")[0].split(":", 1)
             kind: Any = sys.modules[module]
@@ -45,9 +45,7 @@ class KnownClasses:
         return self._by_label[label]
 
     def _is_expected(self, kind: type) -> bool:
-        return kind in _cached_here or any(
-            base in self._declared or base.__name__ in self._names for base in kind.__mro__[:-1]
-        )
+        return any(base in self._declared or base.__name__ in self._names for base in kind.__mro__[:-1])
 
     def _declare(self, returned: ReturnType) -> None:
         self._declared |= returned.classes

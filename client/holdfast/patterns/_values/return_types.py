@@ -25,6 +25,7 @@ _STANDARD_NAMES: Final[dict[str, Any]] = {
     "Decimal": decimal.Decimal,
     "UUID": uuid.UUID,
 }
+_NO_NAMES: Final[dict[str, Any]] = {}
 _UNIONS: Final = (typing.Union, types.UnionType)
 _JSON_TYPES: Final = (types.NoneType, bool, int, float, str, list, dict, object, Any, Annotated, *_UNIONS)
 
@@ -37,6 +38,8 @@ class ReturnType:
         classes: all but those of JSON.
         names: the words of the annotations that cannot be resolved.
         is_json: `json.loads` makes values of this type.
+
+    With `is_batch`, the annotation is that of a mapping from keys to the values.
     """
 
     def __init__(self, annotation: Any, namespace: dict[str, Any], *, is_batch: bool = False) -> None:
@@ -48,21 +51,6 @@ class ReturnType:
         if is_batch:
             self.annotation = _value_type(self.annotation)
         self._visit(self.annotation)
-
-    @classmethod
-    def of(cls, function: Callable[..., Any] | None, *, is_batch: bool = False) -> ReturnType:
-        """is_batch: the function returns a mapping from keys to the values."""
-        found: Any = function
-        while isinstance(found := inspect.unwrap(found), functools.partial):
-            found = found.func
-        if isinstance(found, type):
-            return cls(found, {}, is_batch=is_batch)
-        if callable(found) and not inspect.isroutine(found):
-            found = inspect.unwrap(type(found).__call__)
-        found = getattr(found, "__func__", found)
-        if not inspect.isfunction(found):
-            return cls(Any, {})
-        return cls(annotations_of(found).get("return", Any), found.__globals__, is_batch=is_batch)
 
     def _resolved(self, annotation: Any, namespace: dict[str, Any]) -> Any:
         holder = types.SimpleNamespace(__annotations__={"it": annotation})
@@ -103,6 +91,21 @@ class ReturnType:
             self.classes.add(kind)
         fields = [self._resolved(each, _globals_of(owner)) for owner, _, each in declared_fields(kind)]
         return *fields, *getattr(kind, "__pydantic_generic_metadata__", {}).get("args", ())
+
+
+def annotation_of(function: Callable[..., Any] | None) -> tuple[Any, dict[str, Any]]:
+    """The return annotation of any callable, and the names that it may use."""
+    found: Any = function
+    while isinstance(found := inspect.unwrap(found), functools.partial):
+        found = found.func
+    if isinstance(found, type):
+        return found, _NO_NAMES
+    if callable(found) and not inspect.isroutine(found):
+        found = inspect.unwrap(type(found).__call__)
+    found = getattr(found, "__func__", found)
+    if inspect.isfunction(found) and "return" in (annotations := annotations_of(found)):
+        return annotations["return"], found.__globals__
+    return Any, _NO_NAMES
 
 
 def _globals_of(owner: Any) -> dict[str, Any]:

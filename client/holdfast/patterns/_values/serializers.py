@@ -8,9 +8,6 @@ import pickle
 from collections.abc import Callable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
-from holdfast.keys import VALUE_BYTES_MAX
-from holdfast.patterns._errors import BadValueError
 from holdfast.patterns._values.classes import digest, label_of
 
 V = TypeVar("V")
@@ -71,27 +68,3 @@ PICKLE: Final[Serializer[Any]] = Serializer(_pickled, _unpickled)
 """For any object. Whoever can write to the namespace can then run code in your processes."""
 NOT_COMPARED: Final = (PICKLE.loads, pickle.loads, BYTES.loads)
 """No warning for their changes: objects decide how they are pickled, and BYTES takes buffers."""
-
-
-def stored(serializer: Serializer[V], value: V | None, key: bytes) -> bytes:
-    """The stored form of a value. Raises BadValueError."""
-    if value is None:
-        return ABSENT
-    try:
-        made = serializer.dumps(value)
-        data = made.encode() if isinstance(made, str) else as_bytes(made)
-        serializer.loads(data)  # otherwise every reader would load it again
-    except Exception as problem:
-        message = f"the {type(value).__name__} for {key!r} cannot be serialized ({problem}): convert it"
-        raise BadValueError(f"{message}, or pass another `serializer`") from problem
-    data = ESCAPED + data if data.startswith(RESERVED) else data
-    if len(data) > VALUE_BYTES_MAX:
-        raise BadValueError(
-            f"the value for {key!r} has {len(data)} bytes, at most {VALUE_BYTES_MAX}: cache its parts"
-        )
-    return data
-
-
-def value_of(serializer: Serializer[V], data: bytes) -> V | None:
-    """Decodes a stored value. Exceptions of the serializer pass through."""
-    return None if data == ABSENT else serializer.loads(data.removeprefix(ESCAPED))

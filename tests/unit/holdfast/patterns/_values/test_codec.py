@@ -12,7 +12,6 @@ import json
 import pickle
 import sys
 import types
-import weakref
 from collections.abc import Awaitable
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -140,7 +139,7 @@ def circle():
 
 def elsewhere(annotation=None, function=None, **options):
     """The codec of a process that has cached nothing yet."""
-    known_classes._cached_here = weakref.WeakSet()
+    known_classes._cached_here.clear()
     return Codec(annotation, function, **options)
 
 
@@ -287,6 +286,14 @@ def test_the_type_is_that_of_any_callable(function):
     data = Codec(None, function, is_batch=function is batch).encode(value, b"k").data
     assert data.startswith(TYPED)
     assert elsewhere(None, function, is_batch=function is batch).decode(data) == value
+
+
+def test_a_cache_without_a_type_reads_what_the_loader_of_a_call_has_stored():
+    """As `get` does after `get_or_set`. The loader's type is resolved once."""
+    codec, load = Codec(None, None), functools.partial(plain, 1)
+    data = codec.for_call(load).encode(Product(Decimal(1)), b"k").data
+    assert codec.decode(data) == elsewhere().for_call(load).decode(data) == Product(Decimal(1))
+    assert codec.for_call(functools.partial(plain, 2)) is codec.for_call(load)
 
 
 def test_a_class_that_only_type_checkers_import_is_found_by_its_name():
