@@ -13,8 +13,7 @@ from uuid import UUID
 import psycopg
 import pydantic
 import pytest
-from holdfast.patterns._arguments import full_key
-from holdfast.patterns._values.codec import Codec
+from holdfast.patterns import Cached
 
 from examples.settings_service import postgres
 from tests.unit.holdfast_cli.console import Console
@@ -74,7 +73,7 @@ def warm(server, driver: str, query: str):
 def read(console: Console, key, load=pytest.fail):
     async def get():
         console.fake.backend.closed = False
-        return Codec(None, load).decode((await console.fake.get(full_key(b"d/", key))).value)
+        return await Cached(console.fake, prefix="d/", load=load, ttl=3600, cache_timeout=30).get(key)
 
     return asyncio.run(get())
 
