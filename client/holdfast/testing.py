@@ -167,9 +167,6 @@ class FakeBackend:
         del group
         return False
 
-    async def wait_for_cluster(self, timeout_s: float | None) -> None:
-        """See `Session.wait_for_cluster`."""
-
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """See `Session.evicts`."""
         del namespace, timeout_s

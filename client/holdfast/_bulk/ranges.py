@@ -57,8 +57,6 @@ class Backend(Protocol):
         paced: bool = False,
     ) -> asyncio.Future[Answer]: ...
 
-    async def wait_for_cluster(self, timeout_s: float | None) -> None: ...
-
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
 
     def clock_ms(self) -> float: ...
@@ -89,7 +87,6 @@ async def read_page(
 ) -> Page:
     """Reads one page, starting at the cursor `from_`; empty: at the start of the range."""
     progress = _RangeProgress(backend, namespace, request.keys, timeout_s, from_)
-    await progress.wait_for_first_map()
     while True:
         part = progress.next_part()
         keys, places = progress.request_range(part)
@@ -114,7 +111,6 @@ async def read_page(
 async def delete_atomically(backend: Backend, namespace: str, keys: KeyRange, timeout_s: float) -> int:
     """Deletes a range in one step. The node refuses it if there are too many keys or several shards."""
     progress = _RangeProgress(backend, namespace, keys, timeout_s)
-    await progress.wait_for_first_map()
     while True:
         part = progress.remaining()
         try:
@@ -135,7 +131,6 @@ async def delete_in_pages(backend: Backend, namespace: str, keys: KeyRange, time
     """
     deleted = 0
     progress = _RangeProgress(backend, namespace, keys, timeout_s)
-    await progress.wait_for_first_map()
     try:
         while True:
             part = progress.next_part()
@@ -216,11 +211,6 @@ class _RangeProgress:
 
     def _left_s(self) -> float:
         return max(TIMEOUT_S_MIN, self._deadline - asyncio.get_running_loop().time())
-
-    async def wait_for_first_map(self) -> None:
-        """Only the map tells whether the namespace is hashed, and so how to ask. Raises HoldfastError."""
-        if not self._backend.map.shards:
-            await self._backend.wait_for_cluster(self._timeout_s)
 
     async def wait_for_new_map(self, refused: RefusedError) -> None:
         """Returns when the request can be repeated with a newer map. Raises if repeating it is no use."""
