@@ -312,6 +312,11 @@ class Session:
             if failure.reason is Reason.CROSS_SHARD or self.router.may_have_moved(failure, shard):
                 self.refresh_map()  # the caller plans its next request with the map, or the leader has moved
             has_hint = self.router.learn_from_failure(failure, shard, stream.node, now)
+            if failure.leader and not has_hint:
+                # The leader has failed a moment ago, so no call waits for it. But it may have returned.
+                self.streams.connect(
+                    {r.node: r.address for r in shard.replicas if r.address == failure.leader}
+                )
             older = (known for known in failure.shards if known.group < shard.group)
             node_is_behind = any(place in known.range for known in older)
         self._retry_or_fail(

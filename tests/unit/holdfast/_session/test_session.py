@@ -6,6 +6,7 @@ import holdfast
 import pytest
 from holdfast import Level, Outcome, Reason, RefusedError, UnknownOutcomeError
 from holdfast._process.elapsed import elapsed_ms
+from holdfast._session import router
 from holdfast.token import TokenEntry
 
 from tests.unit.holdfast.scripted_node import STAMP_MS, Group, ScriptedCluster, refusal
@@ -469,3 +470,20 @@ def test_with_a_full_token_session_reads_are_linearizable():
             return cluster.nodes[0].operations[-1]
 
     assert asyncio.run(run()).get.level in {0, 1}
+
+
+def test_a_leader_that_has_returned_is_used_while_it_is_still_suspect(monkeypatch):
+    """After an outage all nodes are suspect, and the first one to answer is often a follower."""
+    monkeypatch.setattr(router, "SUSPECT_S_MIN", 600.0)
+    monkeypatch.setattr(router, "SUSPECT_S_MAX", 600.0)
+
+    async def run():
+        async with ScriptedCluster(2) as cluster, holdfast.connect(cluster.endpoints[1]) as client:
+            leader, follower = cluster.nodes
+            await leader.stop()
+            writing = asyncio.ensure_future(client.put("k", "v", timeout_s=10))
+            await follower.until(lambda: len(follower.operations) > 3)
+            await leader.start()
+            await writing
+
+    asyncio.run(run())
