@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
 import pytest
 
+from tests.certificates import variables
+from tests.integration.secured_cluster import secured
 from tests.unit.holdfast.test_blocking import served
 
 
@@ -22,33 +25,105 @@ def test_only_the_child_counts_a_fork():
     assert said.stdout.split() == ["1", "0"]
 
 
-def test_a_child_can_connect_if_the_parent_had_no_client():
-    """It is refused if the parent had one, even a closed one, because gRPC may hang there."""
-    program = """
-import multiprocessing, sys, holdfast
-from holdfast._process import fork_guard
-def child(result):
-    try:
-        with holdfast.connect_blocking(sys.argv[1]) as own:
-            own.put('k', '2')
-            result.send('serves')
-    except holdfast.RefusedError as refused:
-        assert refused.reason is holdfast.Reason.STOPPED, refused
-        result.send('refused')
-for _ in range(2):
-    fork = multiprocessing.get_context('fork')
-    there, here = fork.Pipe()
-    process = fork.Process(target=child, args=(there,))
-    process.start()
-    print(here.recv(), flush=True)
-    process.join()
-    fork_guard.start_grpc()  # as the first client does
-"""
-    with served() as cluster:
-        command = [sys.executable, "-c", program, *cluster.endpoints]
-        said = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60)
+FORKING_PROGRAM = """
+import asyncio, gc, logging, os, signal, sys, threading, time, holdfast
+from holdfast.patterns import BlockingLock
 
-    assert said.stdout.split() == ["serves", "refused"]
+logging.basicConfig(level=logging.DEBUG)
+used, forks = sys.argv[1] == "used", int(sys.argv[2])
+near = holdfast.NearCache(prefixes="near/")
+client = holdfast.connect_blocking(namespace="shared", wait=False, timeout_s=60, near_cache=near)
+assert len(os.listdir("/proc/self/task")) == 1 if os.path.isdir("/proc") else True
+
+def followed(key, value):
+    while (found := client.get(key, bound_ms=1000)).value != value or not found.served.age_ms:
+        time.sleep(0.005)
+
+async def write(key):
+    async with holdfast.connect(namespace="shared", timeout_s=60, direct=False) as own:
+        await own.put("large", bytes(1 << 20))
+        assert [len(found.value) for found in await own.get_many(["large"] * 5)] == [1 << 20] * 5
+        await own.put(key, "new")
+
+def child(number):
+    signal.alarm(100)
+    gc.collect()
+    key = f"near/{used}/{number}"
+    with client.watch(prefix=key, or_snapshot=True) as watch:
+        client.put(key, "old")
+        followed(key, b"old")
+        asyncio.run(write(key))
+        followed(key, b"new")
+        next(item for item in watch if getattr(item, "value", None) == b"new")
+    with BlockingLock(client, f"lock/{number}").hold():
+        client.increment(f"children/{used}")
+    try:
+        holdfast.connect_blocking(api_token="holdfast_wrong", timeout_s=60)
+    except holdfast.UnauthenticatedError:
+        return
+    raise AssertionError("a wrong token was accepted")
+
+counts, is_over = [], False
+def count():
+    while not is_over:
+        counts.append(client.increment("parent").value)
+threads = [threading.Thread(target=count, daemon=True) for _ in range(2 * used)]
+if used:
+    client.get("near/parent", bound_ms=1000)
+for thread in threads:
+    thread.start()
+for number in range(forks):
+    if (pid := os.fork()) == 0:
+        child(number)
+        sys.exit(0)
+    assert os.waitpid(pid, 0)[1] == 0
+is_over = True
+for thread in threads:
+    thread.join()
+assert sorted(counts) == list(range(1, len(counts) + 1))
+print(client.get(f"children/{used}").value.decode())
+client.close()
+"""
+
+
+@pytest.fixture(scope="module")
+def secured_environment(tmp_path_factory):
+    with secured(tmp_path_factory.mktemp("forks"), nodes=1) as cluster:
+        cluster.run("namespace create shared --noevict")
+        settings = {"HOLDFAST_ENDPOINTS": cluster.endpoints, "HOLDFAST_TOKEN": cluster.token}
+        yield os.environ | variables(cluster.tls._asdict()) | settings
+
+
+@pytest.mark.parametrize(("parent", "forks"), [("unused", 1), ("used", 4)])
+def test_a_client_that_does_not_wait_serves_each_process(secured_environment, parent, forks):
+    """With TLS, a token, a near cache, watches and locks, also while threads of the parent use it."""
+    command = [sys.executable, "-c", FORKING_PROGRAM, parent, str(forks)]
+    said = subprocess.run(
+        command, env=secured_environment, check=False, capture_output=True, text=True, timeout=110
+    )
+
+    assert (said.returncode, said.stdout.strip()) == (0, str(forks)), said.stderr
+    assert "holdfast_wrong" not in said.stderr  # no token is logged
+
+
+def test_a_child_does_not_collect_its_parents_garbage():
+    """That could release objects of gRPC, which would wait for the parent's locks or end its connections."""
+    program = """
+import gc, os, weakref
+from holdfast._process import fork_guard
+fork_guard.start_grpc()
+gc.disable()
+class Cycle: pass
+garbage = Cycle()
+garbage.own, seen = garbage, weakref.ref(garbage)
+del garbage
+if os.fork() == 0:
+    gc.collect()
+    os._exit(seen() is None)
+print(os.wait()[1])
+"""
+    said = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
+    assert said.stdout.split() == ["0"]
 
 
 @pytest.mark.timeout(300)  # fifty interpreters end, one after another

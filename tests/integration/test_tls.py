@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import shutil
 import ssl
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import holdfast
 import pytest
+from holdfast._process import fork_guard
 from holdfast._shared.network import failures
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast.v1 import cache_pb2 as pb
@@ -76,6 +78,26 @@ def test_a_client_is_told_why_it_cannot_connect(single, tmp_path, mistake):
 
     with pytest.raises(holdfast.TlsError, match=cause):
         holdfast.connect_blocking(single.endpoints, tls=tls, timeout_s=600)
+
+
+@pytest.mark.parametrize("is_forked", [False, True], ids=["grpcio", "after a fork"])
+def test_a_client_that_does_not_wait_is_told_why_and_recovers(single, tmp_path, monkeypatch, is_forked):
+    """Its calls raise the error of `connect` until the wrong CA file is replaced."""
+    monkeypatch.setattr(fork_guard, "has_inherited_grpc", lambda: is_forked)
+    right, ca = single.certificates.client("a"), tmp_path / "own-ca.crt"
+    shutil.copy(Certificates(tmp_path).client().ca, ca)
+
+    def is_served():
+        with contextlib.suppress(holdfast.TlsError):
+            return bool(client.put("k", "v"))
+
+    with holdfast.connect_blocking(
+        single.endpoints, tls=right._replace(ca=ca), timeout_s=600, wait=False
+    ) as client:
+        with pytest.raises(holdfast.TlsError, match="signed by a CA that is not in our CA file"):
+            client.get("k")
+        shutil.copy(right.ca, ca)
+        eventually(is_served, "the client connects")
 
 
 def test_a_diagnosis_that_finds_no_fault_does_not_wait(single, monkeypatch):

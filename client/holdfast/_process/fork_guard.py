@@ -1,30 +1,32 @@
-"""Keeps clients out of forked processes, where they cannot work.
+"""Keeps a forked process away from the clients of its parent, and from the parent's grpcio.
 
 A client serves only the process that created it. In a forked child it would write under its parent's session,
-on its parent's connections. So `OwnerProcess.check` refuses every call there. A new client cannot be created
-in the child either, even if all others were closed before the fork: gRPC that was used before a fork
-sometimes connects to nothing, hangs or crashes after it.
+on its parent's connections. So `OwnerProcess.check` refuses every call there.
+
+grpcio that was used before a fork sometimes connects to nothing, hangs or crashes after it, even if all its
+channels were closed. So new clients of such a child never call it: they use `python_channel.py`.
 
 A child that does not use the client must survive. By default gRPC's fork handlers restart its threads in
 every child, next to state that the parent's threads were changing, and some children abort, even those that
 only start another program. So `start_grpc` starts gRPC without these handlers. This has no effect if another
 library has used gRPC before: gRPC reads the setting once per process.
 
-The fork hook only counts. It runs in every child, also before another program starts, and some event loops
-(uvloop) wait for it. If it released objects or triggered garbage collection, these could be gRPC's, which
-wait for locks that threads of the parent held at the fork and that nothing releases in the child.
+The fork hook releases nothing. It runs in every child, also before another program starts, and some event
+loops (uvloop) wait for it. Objects of gRPC that are released in a child wait for locks that threads of the
+parent held at the fork, or shut down the parent's sockets. So the hook also hides the parent's objects from
+the child's garbage collector.
 """
 
 from __future__ import annotations
 
+import gc
 import os
 from typing import Any, Final
 
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 
 SETTING: Final = "GRPC_ENABLE_FORK_SUPPORT"
-_INSTEAD = "fork before you create the first client, or start processes with the spawn method"
-_SHARED = "; `connect_blocking(wait=False)` makes a client that connects in each process"
+_INSTEAD = "connect after the fork, or use `connect_blocking(wait=False)`, which connects in each process"
 
 count = 0
 _used_at: int | None = None
@@ -46,7 +48,7 @@ class OwnerProcess:
     def check(self) -> None:
         """Raises ClientUnusableError in a forked process."""
         if self.is_inherited:
-            message = f"the client belongs to the process that forked this one; {_INSTEAD}{_SHARED}"
+            message = f"the client belongs to the process that forked this one; {_INSTEAD}"
             raise ClientUnusableError(Reason.STOPPED, message)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -59,16 +61,16 @@ class OwnerProcess:
 
 
 def start_grpc() -> None:
-    """Call this before using gRPC. Raises ClientUnusableError if this process was forked after gRPC's
-    first use.
-    """
+    """Call this before using grpcio."""
     global _used_at  # noqa: PLW0603 - one for the process
     if _used_at is None:
+        _used_at = count  # first, because another thread may fork at any moment
         _start_without_fork_handlers()
-        _used_at = count
-    if _used_at != count:
-        message = f"gRPC was used before this process was forked; {_INSTEAD}"
-        raise ClientUnusableError(Reason.STOPPED, message)
+
+
+def has_inherited_grpc() -> bool:
+    """Whether this process was forked after grpcio's first use, and so must not use it."""
+    return _used_at is not None and _used_at != count
 
 
 def _start_without_fork_handlers() -> None:
@@ -87,6 +89,8 @@ def _start_without_fork_handlers() -> None:
 def _forked() -> None:
     global count  # noqa: PLW0603 - one for the process
     count += 1
+    if _used_at is not None:
+        gc.freeze()
 
 
 if hasattr(os, "register_at_fork"):

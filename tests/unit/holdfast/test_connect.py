@@ -11,6 +11,7 @@ from holdfast._shared.network.endpoints import parse_endpoints
 from holdfast_cli.commands import DEFAULT_ENDPOINT
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.unit.holdfast.test_blocking import served
 
 
 def closed_port() -> str:
@@ -206,3 +207,19 @@ def test_the_warning_of_a_missing_await_names_the_call():
             holdfast.connect("127.0.0.1:1")
 
     asyncio.run(run())
+
+
+def test_a_closed_client_leaves_no_events_for_a_later_event_loop(caplog):
+    """They would be logged there as "Event loop is closed", as in a worker with a loop for each job."""
+
+    async def job(endpoints):
+        async with holdfast.connect(endpoints, timeout_s=30) as client:
+            await client.get("k")
+
+    with served() as cluster:
+        for _ in range(40):
+            loop = asyncio.new_event_loop()
+            loop.run_until_complete(job(cluster.endpoints))
+            loop.close()
+
+    assert [line.getMessage() for line in caplog.records if "loop is closed" in str(line.exc_info)] == []

@@ -2,8 +2,8 @@
 
 import asyncio
 import contextlib
+import copy
 import logging
-import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -193,10 +193,10 @@ def test_a_blocking_client_starts_once_at_its_first_call():
 
 
 def test_a_blocking_client_that_was_closed_unused_does_not_start():
-    """Nor can it be pickled, like any other client."""
+    """Nor can it be copied, like any other client."""
     client = holdfast.connect_blocking(closed_port(), wait=False)
-    with pytest.raises(TypeError):
-        pickle.dumps(client)
+    with pytest.raises(TypeError, match="cannot be pickled or copied"):
+        copy.deepcopy(client)
     client.close()
     with pytest.raises(RefusedError, match="closed"):
         client.get("k")

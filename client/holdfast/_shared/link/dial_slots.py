@@ -17,6 +17,8 @@ from collections import deque
 from types import TracebackType
 from typing import Final
 
+from holdfast._process import fork_guard
+
 CONNECTING_MAX: Final = 32
 
 
@@ -70,9 +72,9 @@ class DialSlots:
         return f"<DialSlots, {self._free} free, {len(self._waiting)} waiting>"
 
 
-_slots: Final[weakref.WeakValueDictionary[str, DialSlots]] = weakref.WeakValueDictionary()
+_slots: Final[weakref.WeakValueDictionary[tuple[int, str], DialSlots]] = weakref.WeakValueDictionary()
 
 
 def slots_of(address: str) -> DialSlots:
-    """The slots of an address, shared by the whole process."""
-    return _slots.setdefault(address, DialSlots())
+    """The slots of an address, shared by the whole process. Those of its parent may be held for ever."""
+    return _slots.setdefault((fork_guard.count, address), DialSlots())

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
+from holdfast._process import late_events
 from holdfast._shared.network import failures
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
@@ -23,6 +24,10 @@ from holdfast._shared.network.lookups import Lookups
 DRAIN_S: Final = 30.0
 LOOKUP_S: Final = 1.0
 """A channel that fails to reach a host name is replaced at this age."""
+RECONNECT_S: Final = 0.2
+"""The SDK's longest pause between two attempts to connect. So late it notices a node that has returned."""
+IDLE_S: Final = 5.0
+"""The SDK closes a connection without calls after this time: its stream has moved to the direct path."""
 
 # Proxy variables are meant for the web: a proxy would see the data, and most do not forward gRPC.
 NO_PROXY: Final = ("grpc.enable_http_proxy", 0)
@@ -74,25 +79,28 @@ class ChannelPool:
         is_current = known is not None and known.credentials is credentials
         if known is not None and is_current and known.channel.get_state() is grpc.ChannelConnectivity.READY:
             return known.channel
-        host, _, port = address.rpartition(":")
-        fallback = self.lookups.fallback(host)
+        fallback = self.lookups.fallback(address.rpartition(":")[0])
         if known is not None:
             if is_current and set(known.fallback) == set(fallback) and not _is_stuck(address, known):
                 return known.channel
             task = asyncio.ensure_future(known.channel.close(DRAIN_S))
             self._draining[task] = known.channel
             task.add_done_callback(self._draining.pop)
-        target = _target(fallback, port) if fallback else address
-        options = (*self._options, ("grpc.default_authority", address)) if fallback else self._options
-        if credentials is None or address.startswith("unix:"):
-            channel = grpc.aio.insecure_channel(target, options)
-        else:
-            ca, cert, key, _ = credentials.pem
-            name = server_name or credentials.server_name
-            options = (*self._options, ("grpc.ssl_target_name_override", name)) if name else options
-            channel = grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca, key, cert), options)
+        channel = self._create(address, credentials, fallback, server_name)
         self._open[address] = _Open(channel, credentials, time.monotonic(), fallback)
         return channel
+
+    def _create(
+        self, address: str, credentials: Credentials | None, fallback: Sequence[str], server_name: str | None
+    ) -> Any:
+        target = _target(fallback, address.rpartition(":")[2]) if fallback else address
+        options = (*self._options, ("grpc.default_authority", address)) if fallback else self._options
+        if credentials is None or address.startswith("unix:"):
+            return grpc.aio.insecure_channel(target, options)
+        ca, cert, key, _ = credentials.pem
+        name = server_name or credentials.server_name
+        options = (*self._options, ("grpc.ssl_target_name_override", name)) if name else options
+        return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca, key, cert), options)
 
     async def diagnose(self, address: str, failure: str = "") -> str:
         """Why TLS prevents a connection; '': it does not. failure: what gRPC has reported."""
@@ -121,6 +129,7 @@ class ChannelPool:
             task.cancel()
         await asyncio.gather(*self._draining, return_exceptions=True)
         await asyncio.gather(*(channel.close() for channel in channels))
+        await late_events.wait_for_them()
 
 
 def _target(addresses: Sequence[str], port: str) -> str:

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 import grpc
 from grpc import aio
 
+from holdfast._process import fork_guard
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channel_pool import ChannelPool, keepalive
+from holdfast._shared.network.channel_pool import IDLE_S, RECONNECT_S, ChannelPool, keepalive
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX, OPENING
 from holdfast._shared.protocol import wire
@@ -29,11 +30,10 @@ OPTIONS: Final = (
     # The session has its own pauses between attempts. gRPC's default of 1 s is longer than an election.
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 1_000),  # in fact the timeout of a connection attempt
-    ("grpc.max_reconnect_backoff_ms", 1_000),
+    ("grpc.max_reconnect_backoff_ms", round(1000 * RECONNECT_S)),
     # Each client has its own connection, so that clients of one process do not share its flow control window.
     ("grpc.use_local_subchannel_pool", 1),
-    # A connection without calls is closed: its stream has moved to the direct path.
-    ("grpc.client_idle_timeout_ms", 5_000),
+    ("grpc.client_idle_timeout_ms", round(1000 * IDLE_S)),
 )
 
 # What gRPC writes before the cause of a failed connection. The caller names the address.
@@ -69,6 +69,18 @@ class Channels(ChannelPool):
         super().__init__(OPTIONS, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
+        self._without_grpcio: Callable[..., Any] | None = None
+        if fork_guard.has_inherited_grpc():
+            from holdfast._shared.network.python_channel import PythonChannel  # most processes never load it
+
+            self._without_grpcio = PythonChannel
+
+    def _create(
+        self, address: str, credentials: Credentials | None, fallback: Sequence[str], server_name: str | None
+    ) -> Any:
+        if self._without_grpcio is not None:
+            return self._without_grpcio(address, credentials, self.lookups)
+        return super()._create(address, credentials, fallback, server_name)
 
     def _start(self, method: str, address: str) -> BytesStream:
         metadata = self._sent[method, address] = self._token.metadata()

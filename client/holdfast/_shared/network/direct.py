@@ -42,17 +42,21 @@ def framed(message: bytes) -> bytes:
     return _LENGTH.pack(len(message)) + message
 
 
-def take_message(buffer: bytearray, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes | None:
-    """Removes the first message; None: it is not complete. Raises ConnectionError if it is too large."""
-    if len(buffer) < _LENGTH.size:
+def take_message(buffer: bytearray, bytes_max: int = MESSAGE_BYTES_MAX, skip: int = 0) -> bytes | None:
+    """Removes the first message; None: it is not complete. Raises ConnectionError if it is too large.
+
+    skip: the bytes before its length.
+    """
+    start = skip + _LENGTH.size
+    if len(buffer) < start:
         return None
-    (size,) = _LENGTH.unpack_from(buffer)
+    (size,) = _LENGTH.unpack_from(buffer, skip)
     if size > bytes_max:
-        raise ConnectionError(f"a message of the direct path has {size} bytes; at most {bytes_max}")
-    end = _LENGTH.size + size
+        raise ConnectionError(f"a message has {size} bytes; at most {bytes_max}")
+    end = start + size
     if len(buffer) < end:
         return None
-    message = bytes(memoryview(buffer)[_LENGTH.size : end])
+    message = bytes(memoryview(buffer)[start:end])
     del buffer[:end]
     return message
 

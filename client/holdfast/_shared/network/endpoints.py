@@ -20,7 +20,7 @@ _BARE_IPV6: Final = re.compile(r"[0-9a-fA-F]*:[0-9a-fA-F:.]+")
 _UNIX_BYTES_MAX: Final = len("unix:") + 107
 _TLS_SCHEMES: Final = ("https", "grpcs")
 # Address schemes that gRPC resolves itself.
-_RESOLVER: Final = re.compile(r"dns:(?://[^/]*/)?|ipv[46]:")
+RESOLVER: Final = re.compile(r"^(?:dns:(?://[^/]*/)?|ipv[46]:)(?![0-9]+$)")
 
 
 def find_credentials(
@@ -90,7 +90,7 @@ def _address(written: str, source: str) -> str:
     if not (host and port.isascii() and port.isdecimal() and 0 < int(port) < 1 << 16):
         missing = f"; with the default port it is {address}:7400" if _HOST.fullmatch(address) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{missing}")
-    if not _HOST.fullmatch(_RESOLVER.sub("", host)):
+    if not _HOST.fullmatch(RESOLVER.sub("", host)):
         brackets = f"; write [{host}]:{port}" if _BARE_IPV6.fullmatch(host) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
     return address

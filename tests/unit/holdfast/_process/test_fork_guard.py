@@ -27,7 +27,7 @@ def test_a_forked_process_cannot_use_its_parents_client(monkeypatch):
                 with pytest.raises(RefusedError):
                     async with client.watch(prefix="k"):
                         pass
-                messages += [await _refused(anext(watch)), await _refused(_connected(cluster.endpoints))]
+                messages += [await _refused(anext(watch))]
                 await watch.aclose()
                 await client.aclose()
             client._backend.closed = False  # the child's alone
@@ -37,12 +37,8 @@ def test_a_forked_process_cannot_use_its_parents_client(monkeypatch):
             return messages, hellos, operations
 
     messages, hellos, operations = asyncio.run(run())
-    assert all("or start processes with the spawn method" in text for text in messages)
+    assert all("connect_blocking(wait=False)" in text for text in messages)
     assert (len(hellos), operations) == (1, 2)
-
-
-async def _connected(endpoints: str) -> None:
-    await holdfast.connect(endpoints)
 
 
 async def _refused(call) -> str:
@@ -58,7 +54,7 @@ def test_a_forked_process_does_not_wait_for_its_parents_thread(monkeypatch):
         client.put("k", "1")
         with monkeypatch.context() as child:
             child.setattr(fork_guard, "count", fork_guard.count + 1)
-            with pytest.raises(RefusedError, match="spawn method"):
+            with pytest.raises(RefusedError, match="wait=False"):
                 client.put("k", "2")
             client.close()
         client.put("k", "3")

@@ -1,0 +1,377 @@
+"""A gRPC channel in Python, for a process that was forked after grpcio had started (`fork_guard.py`).
+
+It has those methods of `grpc.aio.Channel` that `channels.py` uses, and raises the same errors, so a session
+works on either. The library `h2` does HTTP/2. The thin layer of gRPC above it follows `doc/PROTOCOL-HTTP2.md`
+of the gRPC project. See docs/decisions/0010-grpc-in-python-after-a-fork.md.
+
+Invariant: no request is sent before the node has accepted the connection. So a call that has "failed to
+connect" had no effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import logging
+import math
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Final, cast
+from urllib.parse import unquote
+
+from grpc import ChannelConnectivity, StatusCode, aio
+from h2 import events
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.exceptions import ProtocolError
+from h2.settings import SettingCodes
+
+from holdfast._shared.network import direct
+from holdfast._shared.network.api_token import Metadata
+from holdfast._shared.network.channel_pool import IDLE_S, RECONNECT_S
+from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.endpoints import RESOLVER
+from holdfast._shared.network.lookups import Lookups
+
+CONNECT_S: Final = 1.0  # for TCP and TLS at each IP address, and again for HTTP/2
+CALL_WINDOW_BYTES: Final = 4 << 20  # so much may wait to be read
+CONNECTION_WINDOW_BYTES: Final = 1 << 30  # a call that is not read must not hold up the others
+_UNCOMPRESSED: Final = b"\0"  # the flag before each message; the length follows as on the direct path
+_CODES: Final = {str(code.value[0]).encode(): code for code in StatusCode}
+
+# The encoder of `h2` writes every header to the log at level DEBUG, also the API token.
+logging.getLogger("hpack").setLevel(logging.INFO)
+
+
+def _failure(code: StatusCode, details: str, trailers: aio.Metadata | None = None) -> aio.AioRpcError:
+    return aio.AioRpcError(code, aio.Metadata(), trailers or aio.Metadata(), details, None)
+
+
+class PythonChannel:
+    """See the module docstring. It connects when a call needs it."""
+
+    def __init__(self, address: str, credentials: Credentials | None, lookups: Lookups) -> None:
+        self._connect = partial(_Connection, address, credentials, lookups)
+        self._connection: _Connection | None = None
+
+    def get_state(self) -> ChannelConnectivity:
+        """That of the latest connection."""
+        return self._connection.state if self._connection else ChannelConnectivity.IDLE
+
+    def _call(self, method: str, request: bytes = b"", *, metadata: Metadata) -> _Call:
+        if self._connection is None or asyncio.get_running_loop().time() >= self._connection.replace_at:
+            self._connection = self._connect()
+        return _Call(self._connection, method, metadata, request)
+
+    def stream_stream(self, method: str) -> Callable[..., _Call]:
+        """A function that starts a call. It has `write` and `read`, or is an iterator over the responses."""
+        return partial(self._call, method)
+
+    unary_stream = stream_stream
+
+    def unary_unary(self, method: str) -> Callable[..., Awaitable[bytes]]:
+        """A function that makes a call and returns its response."""
+
+        async def call(request: bytes, *, timeout: float, metadata: Metadata) -> bytes:  # noqa: ASYNC109
+            limit = ("grpc-timeout", f"{max(1, round(1000 * timeout))}m")
+            started = self._call(method, request, metadata=(limit, *metadata))
+            try:
+                async with asyncio.timeout(timeout):
+                    responses = [response async for response in started]
+            except TimeoutError:
+                raise _failure(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+            finally:
+                started.cancel()
+            if len(responses) != 1:
+                raise _failure(StatusCode.INTERNAL, f"expected one response, got {len(responses)}")
+            return responses[0]
+
+        return call
+
+    async def close(self, grace: float | None = None) -> None:
+        """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
+        if self._connection is not None:
+            await self._connection.close(grace or 0.0)
+
+
+class _Connection(asyncio.Protocol):
+    """One attempt to connect, and the connection that comes of it.
+
+    Attributes:
+        calls: all that have not ended.
+        streams: those that have begun, by the number of their HTTP/2 stream.
+        failure: why it has ended; empty: it has not.
+        replace_at: from then on new calls need another connection.
+    """
+
+    def __init__(self, address: str, credentials: Credentials | None, lookups: Lookups) -> None:
+        self.state = ChannelConnectivity.CONNECTING
+        self.calls: set[_Call] = set()
+        self.streams: dict[int, _Call] = {}
+        self.failure = ""
+        self.replace_at = math.inf
+        self.h2 = H2Connection()
+        self.h2.initiate_connection()
+        self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: CALL_WINDOW_BYTES})
+        self.h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
+        self._address = RESOLVER.sub("", address, count=1)
+        self._credentials = None if address.startswith("unix:") else credentials
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._changed = asyncio.Event()
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._dialling = self._loop.create_task(self._dial(lookups))
+
+    @property
+    def origin(self) -> Metadata:
+        """The headers that name the node."""
+        authority = "localhost" if self._address.startswith("unix:") else self._address
+        return (":scheme", "https" if self._credentials else "http"), (":authority", authority)
+
+    async def _dial(self, lookups: Lookups) -> None:
+        try:
+            if self._address.startswith("unix:"):
+                await self._loop.create_unix_connection(lambda: self, self._address.removeprefix("unix:"))
+            else:
+                await self._dial_host(lookups)
+            async with asyncio.timeout(CONNECT_S):
+                await self.until(lambda: self.state is not ChannelConnectivity.CONNECTING)
+        except OSError as problem:
+            self._end(_cause(problem))
+        except ValueError as problem:  # a server name that TLS cannot carry
+            self._end(str(problem))
+
+    async def _dial_host(self, lookups: Lookups) -> None:
+        host, _, port = self._address.rpartition(":")
+        host, tls = host.strip("[]"), self._credentials
+        context, name = (tls.client_context, tls.server_name or host.rstrip(".")) if tls else (None, None)
+        addresses = await lookups.addresses(host)
+        for ip in addresses:
+            with contextlib.suppress(*(() if ip == addresses[-1] else (OSError,))):
+                async with asyncio.timeout(CONNECT_S):
+                    await self._loop.create_connection(
+                        lambda: self, ip, int(port), ssl=context, server_hostname=name
+                    )
+                return
+
+    async def until(self, holds: Callable[[], object]) -> None:
+        """Waits for a condition on the connection, its windows or its calls."""
+        while not holds():
+            self._changed.clear()
+            await self._changed.wait()
+
+    def has_room(self) -> bool:
+        """Whether another call may begin."""
+        is_ready = self.state is ChannelConnectivity.READY
+        return is_ready and len(self.streams) < self.h2.remote_settings.max_concurrent_streams
+
+    def flush(self) -> None:
+        """Sends what `h2` has produced."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(self.h2.data_to_send())
+
+    def remove(self, call: _Call) -> None:
+        """Forgets a call that has ended. A connection without calls is closed after IDLE_S."""
+        self.calls.discard(call)
+        if self.streams.pop(call.stream, None) and not self.failure:
+            with contextlib.suppress(ProtocolError):  # both sides have ended it
+                self.h2.reset_stream(call.stream, ErrorCodes.CANCEL)
+            self.flush()
+        if not (self.calls or self.failure):
+            if self._idle_timer is not None:
+                self._idle_timer.cancel()
+            self._idle_timer = self._loop.call_later(IDLE_S, self._end_if_idle)
+        self._changed.set()
+
+    def _end_if_idle(self) -> None:
+        if not self.calls:
+            self._end("idle")
+
+    async def close(self, grace_s: float) -> None:
+        """See `PythonChannel.close`."""
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(grace_s):
+                    await self.until(lambda: not self.calls)
+        finally:
+            for call in list(self.calls):
+                call.cancel()
+            self._end("the channel is closed")
+        await asyncio.wait([self._dialling])
+
+    def _end(self, why: str) -> None:
+        if self.failure:
+            return
+        if self.state is ChannelConnectivity.READY:
+            self.failure, self.state, self.replace_at = why, ChannelConnectivity.IDLE, 0.0
+        else:  # in the form of grpcio, which callers recognise
+            self.failure = f"failed to connect to all addresses; last error: UNKNOWN: {self._address}: {why}"
+            self.state = ChannelConnectivity.TRANSIENT_FAILURE
+            self.replace_at = self._loop.time() + RECONNECT_S
+        for part in (self._dialling, self._idle_timer):
+            if part is not None:
+                part.cancel()
+        if self._transport is not None:
+            self._transport.abort()
+        for call in list(self.calls):
+            call.end(_failure(StatusCode.UNAVAILABLE, self.failure))
+
+    # ---- called by the loop ----
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        direct.tune(transport.get_extra_info("socket"))
+        if self.failure:
+            self._transport.abort()
+        self.flush()
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            for event in self.h2.receive_data(data):
+                if isinstance(event, events.RemoteSettingsChanged) and not self.failure:
+                    self.state = ChannelConnectivity.READY
+                elif isinstance(event, events.ConnectionTerminated):
+                    self._end("the node has closed the connection")  # `h2` accepts nothing after a GOAWAY
+                elif call := self.streams.get(getattr(event, "stream_id", 0)):
+                    call.receive(event)
+        except ProtocolError as problem:
+            self._end(f"not HTTP/2: {problem}")
+        self.flush()
+        self._changed.set()
+
+    def connection_lost(self, problem: Exception | None) -> None:
+        self._end(_cause(problem) if isinstance(problem, OSError) else "Socket closed")
+
+
+def _cause(problem: OSError) -> str:
+    if isinstance(problem, socket.gaierror):
+        return f"the lookup failed: {problem.strerror}"
+    if isinstance(problem, TimeoutError):
+        return "no connection in time"
+    is_of_system = not isinstance(problem, ssl.SSLError)
+    return os.strerror(problem.errno) if problem.errno and is_of_system else str(problem) or "Socket closed"
+
+
+class _Call:
+    """A call of any kind. It begins with its first `write`, or with the iteration that sends `request`."""
+
+    def __init__(self, connection: _Connection, method: str, metadata: Metadata, request: bytes) -> None:
+        self.stream = 0
+        self._connection = connection
+        self._headers = (
+            (":method", "POST"),
+            (":path", method),
+            *connection.origin,
+            ("te", "trailers"),
+            ("content-type", "application/grpc"),
+            *metadata,
+        )
+        self._request = request
+        self._received_headers: dict[bytes, bytes] = {}
+        self._buffer = bytearray()
+        self._unacknowledged_bytes = 0
+        self._arrived = asyncio.Event()
+        self._has_ended = False
+        self._problem: BaseException | None = None
+        connection.calls.add(self)
+        if connection.failure:
+            self.end(_failure(StatusCode.UNAVAILABLE, connection.failure))
+
+    async def write(self, data: bytes, *, is_last: bool = False) -> None:
+        """Sends a message, as fast as the node's windows allow."""
+        connection, h2 = self._connection, self._connection.h2
+        if not self.stream:
+            await self._until(connection.has_room)
+            self.stream = h2.get_next_available_stream_id()
+            connection.streams[self.stream] = self
+            h2.send_headers(self.stream, self._headers)
+        rest = memoryview(_UNCOMPRESSED + direct.framed(data))
+        while rest:
+            await self._until(lambda: h2.local_flow_control_window(self.stream) > 0)
+            size = min(h2.local_flow_control_window(self.stream), h2.max_outbound_frame_size)
+            h2.send_data(self.stream, bytes(rest[:size]), end_stream=is_last and size >= len(rest))
+            connection.flush()
+            rest = rest[size:]
+
+    async def _until(self, holds: Callable[[], bool]) -> None:
+        await self._connection.until(lambda: self._has_ended or holds())
+        if self._has_ended:
+            raise self._problem or _failure(StatusCode.UNAVAILABLE, "the node has ended the call")
+
+    async def read(self) -> object:
+        """The next message, or EOF."""
+        while (message := self._take_message()) is None:
+            if self._problem is not None:
+                raise self._problem
+            if self._has_ended:
+                return direct.EOF
+            self._acknowledge()
+            self._arrived.clear()
+            await self._arrived.wait()
+        return message
+
+    def _take_message(self) -> bytes | None:
+        try:
+            return direct.take_message(self._buffer, skip=len(_UNCOMPRESSED))
+        except ConnectionError as problem:
+            raise _failure(StatusCode.RESOURCE_EXHAUSTED, str(problem)) from None
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        await self.write(self._request, is_last=True)
+        while isinstance(message := await self.read(), bytes):
+            yield message
+
+    def _acknowledge(self) -> None:
+        """Lets the node send as much again as has arrived."""
+        if self._unacknowledged_bytes and not self._connection.failure:
+            with contextlib.suppress(ProtocolError):  # a GOAWAY has arrived
+                self._connection.h2.acknowledge_received_data(self._unacknowledged_bytes, self.stream)
+            self._connection.flush()
+        self._unacknowledged_bytes = 0
+
+    def receive(self, event: events.Event) -> None:
+        """Handles an event of its stream."""
+        if isinstance(event, events.ResponseReceived | events.TrailersReceived):
+            self._received_headers.update(event.headers)
+        elif isinstance(event, events.DataReceived):
+            self._unacknowledged_bytes += event.flow_controlled_length
+            if self._received_headers.get(b":status") == b"200":  # not the error page of a proxy
+                self._buffer += event.data
+                self._arrived.set()
+        elif isinstance(event, events.StreamEnded):
+            self.end(_status(self._received_headers))
+        elif isinstance(event, events.StreamReset):
+            self.end(_failure(StatusCode.UNAVAILABLE, f"the node has reset the call: {event.error_code!r}"))
+
+    def end(self, problem: BaseException | None) -> None:
+        """Ends the call, unless it has ended. Messages that have arrived can still be read."""
+        if not self._has_ended:
+            self._has_ended, self._problem = True, problem
+            self._acknowledge()
+            self._connection.remove(self)
+            self._arrived.set()
+
+    def cancel(self) -> bool:
+        """Ends the call. Reads and writes raise CancelledError."""
+        if self._has_ended:
+            return False
+        self._buffer.clear()
+        self.end(asyncio.CancelledError())
+        return True
+
+
+def _status(headers: dict[bytes, bytes]) -> aio.AioRpcError | None:
+    """The failure that the headers and trailers of a response report, if any."""
+    code = _CODES.get(headers.get(b"grpc-status", b""))
+    if code is None:
+        status = headers.get(b":status", b"").decode(errors="replace")
+        return _failure(StatusCode.UNAVAILABLE, f"an answer with HTTP status {status} is not one of gRPC")
+    if code is StatusCode.OK:
+        return None
+    binary = (name for name in headers if name.endswith(b"-bin"))
+    trailers = aio.Metadata(*((name.decode(), base64.b64decode(headers[name] + b"==")) for name in binary))
+    return _failure(code, unquote(headers.get(b"grpc-message", b"")), trailers)
