@@ -58,7 +58,7 @@ class Cached(Generic[K, V]):
         client: a client of the namespace to use, or a function that returns the client of the process.
         prefix: the prefix of its keys in the cluster. Nothing else may use it.
         ttl: how long a value is fresh. None: for ever. Or a function that says so for a value; 0: not cached.
-        load: returns the value of a key, or None if there is none.
+        load: returns the value of a key, or None if there is none. Without one, use `set` and `get_or_set`.
         load_many: takes a list of up to 1000 keys, and returns a dict with those that have a value.
         store: writes a value to the database and commits, for `write`.
         stale_for: how long after `ttl` a value is still served, while it is loaded again in the background.
@@ -124,7 +124,8 @@ class Cached(Generic[K, V]):
         self._codec = Codec(serializer, load or load_many, is_batch=load is None and load_many is not None)
         one = load and Loader(load, "key", self._codec)
         many = load_many and Loader(load_many, "keys", self._codec)
-        self._loader_of_one, self._loader_of_many = one or many, many or one
+        none = Loader(lambda _: None, "none", self._codec)
+        self._loader_of_one, self._loader_of_many = one or many or none, many or one or none
         self._filler = Filler(settings, self.counts)
         self._reader = Reader(settings, self.counts, self._filler)
         self._writer = Writer(settings, self._filler)
@@ -138,7 +139,7 @@ class Cached(Generic[K, V]):
 
     async def fetch(self, key: K) -> Fetched[V]:
         """As `get`, with the value's age and source."""
-        return await self._fetch(self._wanted(key), self._needed(self._loader_of_one))
+        return await self._fetch(self._wanted(key), self._loader_of_one)
 
     async def get_or_set(
         self, key: K, load: Callable[[], Awaitable[V] | V], *, ttl: Ttl = None, tags: Iterable[Key] = ()
@@ -158,7 +159,7 @@ class Cached(Generic[K, V]):
 
     async def get_many(self, keys: Iterable[K]) -> list[V | None]:
         """As `get` for each key, in their order. With `load_many`, one call loads the missing ones."""
-        wanted, loader = [self._wanted(key) for key in listed(keys)], self._needed(self._loader_of_many)
+        wanted, loader = [self._wanted(key) for key in listed(keys)], self._loader_of_many
         unique, found = list({each.key: each for each in wanted}.values()), {}
         for first in range(0, len(unique), KEYS_AT_ONCE):
             found.update(await self._fetch_many(unique[first : first + KEYS_AT_ONCE], loader))
@@ -186,6 +187,8 @@ class Cached(Generic[K, V]):
             raise PatternError(f"{message} cannot be serialized unchanged, or were read in a transaction")
 
     async def _warm_step(self, caller: Caller, keys: list[K]) -> None:
+        if self._loader_of_one.kind == "none":
+            raise invalid("load", "is not given: pass it or `load_many` to the cache")
         if switch.is_off():
             raise PatternError(f"nothing is stored: caching is off by `bypass` or {switch.VARIABLE}")
         cluster, loads = caller.cluster, self._reader.loads_of(caller.cluster)
@@ -197,11 +200,6 @@ class Cached(Generic[K, V]):
             if loads.obstacle is None:
                 return
         raise PatternError(f"the cluster does not take the values ({loads.obstacle}): warm again later")
-
-    def _needed(self, loader: Loader | None) -> Loader:
-        if loader is None:
-            raise invalid("load", "is not given: pass it or `load_many` to the cache, or use `get_or_set`")
-        return loader
 
     def _wanted(self, key: K, tags: Iterable[Key] = ()) -> Wanted:
         name, tags_of = full_key(self._settings.prefix, key), self._settings.tags
@@ -235,7 +233,7 @@ class Cached(Generic[K, V]):
         if caller is None:
             return await self._uncached(wanted, loader)
         readings = await reader.read(caller, wanted, loader, is_first=True)
-        if loader.kind == "keys":
+        if loader.kind != "key":
             return await reader.resolve(caller, readings, loader, began_ms)
         found = await reader.hits(caller, readings, loader, began_ms)
         missing = (each for each in wanted if each.key not in found)

@@ -86,12 +86,13 @@ class Loader(NamedTuple):
     Attributes:
         kind: what the function is called with: a key, a list of keys, or `args` and `kwargs`. The last kind
             is the caller's own function, whose exceptions are neither wrapped nor shared with other callers.
+            "none": the cache has no loader, so a missing value is None.
         ttl: of this call; None: that of the cache.
         copied: returns the loader for a refresh, which runs after the call has returned.
     """
 
     function: Callable[..., Any]
-    kind: Literal["key", "keys", "call"]
+    kind: Literal["key", "keys", "call", "none"]
     codec: Codec
     args: tuple[Any, ...] = ()
     kwargs: Mapping[str, Any] = {}

@@ -28,7 +28,7 @@ from holdfast.patterns._cache.markers import CLAIM_MS, PLACEHOLDER_MS
 from holdfast.patterns._cache.settings import WAIT_S, Settings
 from holdfast.patterns._cache.source import Source, is_failure
 from holdfast.patterns._cache.turns import Shared, Ticket, Turn
-from holdfast.patterns._errors import LoadTimeoutError
+from holdfast.patterns._errors import LoadError, LoadTimeoutError
 from holdfast.patterns._leases import pauses, renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
@@ -38,6 +38,10 @@ from holdfast.types import Level
 # Loads that end without a value would make callers queue up, each for all before it. So a caller stops
 # waiting for other processes after this many, and for this process after one more.
 ATTEMPTS_MAX: Final = 2
+
+
+def _waits_for_processes(turn: Turn) -> bool:
+    return turn.attempt < ATTEMPTS_MAX and not turn.is_overdue
 
 
 class Loads:
@@ -79,7 +83,7 @@ class Loads:
             hangs = turn.is_overdue and elapsed_ms() - running.started_ms > 1000 * WAIT_S / 2
             if not hangs:
                 return running.done
-        if markers.is_claim(ticket.seen) and turn.attempt < ATTEMPTS_MAX and not turn.is_overdue:
+        if markers.is_claim(ticket.seen) and _waits_for_processes(turn):
             return self._poll(key)
         return None
 
@@ -143,7 +147,7 @@ class Loads:
             return
         if turn.is_marking and mark:
             ticket.mark, ticket.claim = mark, (key, mark)
-        elif turn.is_marking:  # another process was faster
+        elif turn.is_marking and _waits_for_processes(turn):  # another one was faster
             ticket.awaited = self._poll(key)
             ticket.awaited.add_done_callback(lambda _: self._share(ticket, None))
         elif mark:  # the load has begun without it
@@ -154,7 +158,7 @@ class Loads:
             return
         key = turn.mine[0].wanted.key
         if any(ticket.claim for ticket in turn.mine):
-            turn.renewer = self._shards.start(self._renew(turn))
+            turn.renewer = self._shards.start_chore(self._renew(turn))
         if turn.needs_slot and self.source.slots is not None:
             turn.has_slot = await self.source.take_slot()
             if not turn.has_slot:
@@ -204,7 +208,7 @@ class Loads:
             return None
 
         if key not in self._polls or self._polls[key].done():
-            task = self._polls[key] = self._shards.start(poll())
+            task = self._polls[key] = self._shards.start_chore(poll())
             task.add_done_callback(lambda _: self._polls.get(key) is task and self._polls.pop(key))
         return self._polls[key]
 
@@ -247,6 +251,7 @@ class Loads:
         if turn.problem is not None and is_failure(turn.problem, self._settings):
             self._failed(turn, turn.problem)
         elif turn.is_loaded or turn.problem is not None:
+            self._counts["failures"] += isinstance(turn.answer, LoadError)
             self.source.succeeded()
         storing = {}
         for ticket in turn.mine:
@@ -276,7 +281,7 @@ class Loads:
             self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
 
     def _result(self, turn: Turn, ticket: Ticket) -> Shared | None:
-        found = turn.answer or (ticket.entry if turn.is_loaded else None)
+        found = ticket.entry if turn.is_loaded else turn.answer
         if found is None or turn.is_private:
             return None
         follows_marker = ticket.mark and not ticket.tags and turn.since_ms >= ticket.unchanged_ms

@@ -27,6 +27,7 @@ from holdfast.patterns._cache.markers import CLAIM_MS
 from holdfast.patterns._cache.settings import WAIT_S, Settings
 from holdfast.patterns._cache.turns import Ticket, Turn
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
+from holdfast.patterns._leases import renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import log
@@ -35,6 +36,8 @@ from holdfast.types import Reading
 REFRESHES_MAX: Final = 1000  # keys at a time; further stale values wait for a later read
 REFRESH_SPREAD_S: Final = 0.5  # spreads the lease requests of processes that see the same stale value
 CLIENTS_MAX: Final = 8  # that a function for the client may return in turn
+
+_NOTHING: Final[Fetched[Any]] = Fetched(None, "loader", 0.0, False)
 
 Found = dict[bytes, Fetched[Any]]
 Readings = dict[Wanted, Reading | None]
@@ -87,7 +90,9 @@ class Reader:
         for attempt in itertools.count():
             found |= await self.hits(caller, readings, loader, began_ms, is_first=not attempt)
             tickets = [Ticket(each, reading) for each, reading in readings.items() if each.key not in found]
-            if not tickets:
+            if loader.kind == "none":
+                found |= {each.wanted.key: self._counted(_NOTHING, began_ms) for each in tickets}
+            if not tickets or loader.kind == "none":
                 break
             left_s = wait_s - (elapsed_ms() - began_ms) / 1000
             if left_s <= 0 and limit_s is not None:
@@ -121,6 +126,8 @@ class Reader:
             if self._is_due(wanted.key, reading, entry):
                 if self._can_refresh(loader):
                     due.append(Ticket(wanted._replace(tags=(*entry.tags,)), reading))
+                elif not reading.ttl_ms:
+                    self._limit_life(caller, wanted.key, reading, entry)
                 elif hit.stale:
                     continue
             found[wanted.key] = self._counted(hit, began_ms)
@@ -128,6 +135,11 @@ class Reader:
             copied = loader.copied() if loader.copied else loader
             await caller.in_background(self._start_refresh(caller.background, due, copied))
         return found
+
+    def _limit_life(self, caller: Caller, key: bytes, reading: Reading, entry: Entry) -> None:
+        """Another program has stored the value without a time to live. It must not stay for ever."""
+        cluster, ttl_ms = caller.cluster, entry.lifetime_ms(key, self._settings)
+        caller.soon(lambda: cluster.shards.start(renew(cluster.client, key, reading.revision, ttl_ms)))
 
     def _hit(self, wanted: Wanted, reading: Reading, entry: Entry, loader: Loader) -> Fetched[Any] | None:
         """None: the entry is not for this call, or cannot be decoded."""
@@ -190,7 +202,7 @@ class Reader:
 
     def _can_refresh(self, loader: Loader) -> bool:
         """If not, a stale value counts as missing. A session among the arguments is its caller's alone."""
-        if not self._settings.refreshes:
+        if not self._settings.refreshes or loader.kind == "none":
             return False
         with transactions.view(loader.arguments) as view:
             return not view.is_in_arguments

@@ -136,4 +136,4 @@ class Cluster:
 
     def later(self, delay_s: float, scope: Scope) -> None:
         """Bypasses keys from now on, and invalidates them after a delay."""
-        self.invalidations.after(self.shards.start(asyncio.sleep(delay_s)), scope)
+        self.invalidations.after(self.shards.start_chore(asyncio.sleep(delay_s)), scope)

@@ -195,7 +195,8 @@ class Invalidations:
     def _repeat(self, group: int, batch: _Batch) -> None:
         if group not in self._queues:
             self._queues[group] = {}
-            self._start(self._work_off(group), "keys whose invalidation has failed")
+            task = self._shards.start_chore(self._work_off(group))
+            self._client._home.finish_before_close(task, "keys whose invalidation failed may still be cached")
         queue = self._queues[group]
         for name, number in batch.items():
             queue[name] = max(number, queue.get(name, 0))

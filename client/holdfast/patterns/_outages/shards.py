@@ -57,6 +57,7 @@ class Shards:
     def __init__(self, client: Client) -> None:
         self.down: dict[int, _Outage] = {}
         self._client = client
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._probes = asyncio.Semaphore(PROBES_MAX)
         self._answering: set[int] = set()  # of those that are down: in their head start
         self._recent, self._recent_until_ms = 0, 0.0
@@ -78,8 +79,16 @@ class Shards:
         return min(wanted_s, self._client.timeout_s)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Starts a task that goes on if its caller leaves, until the client closes."""
-        task = self._client._backend.spawn(work)
+        """Starts operations that go on if their caller leaves. They fail when the client closes."""
+        return self._kept(asyncio.create_task(work))
+
+    def start_chore(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Starts work that pauses between its operations. It is cancelled when the client closes."""
+        return self._kept(self._client._backend.spawn(work))
+
+    def _kept(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
         return task
 
@@ -141,7 +150,7 @@ class Shards:
             log.warning("the cache does not answer for %r (%s); it is bypassed until it does", key, why)
         self._recent = 1 + self._recent * (now_ms < self._recent_until_ms)
         self._recent_until_ms = now_ms + RECENT_MS
-        probe = self.start(self._probe(key, group, now_ms))
+        probe = self.start_chore(self._probe(key, group, now_ms))
         probe.add_done_callback(lambda _: self._ended(group))
         self.down[group] = _Outage(now_ms, probe)
 
