@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import pickle
+import json
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +23,7 @@ from holdfast.patterns import (
 from holdfast.patterns._cache import reader
 from holdfast.testing import FakeBlockingClient, FakeClient
 
-from tests.unit.holdfast.patterns.test_cached import Database, in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns.cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
 
 PATIENT = {"prefix": "f/", "ttl": 60, "cache_timeout": 30}
 
@@ -46,7 +46,7 @@ def test_loader_store_and_serializer_run_in_the_callers_thread(client):
     def noted(function):
         return lambda *arguments: threads.add(threading.current_thread()) or function(*arguments)
 
-    serializer = Serializer(noted(pickle.dumps), noted(pickle.loads))
+    serializer = Serializer(noted(json.dumps), noted(json.loads))
     cache = BlockingCached(client, load=noted(str), store=noted(max), serializer=serializer, **PATIENT)
     assert [cache.get(1), cache.get(1), *cache.get_many([1, 2, 3])] == ["1", "1", "1", "2", "3"]
     cache.write(1, 2)
