@@ -100,11 +100,8 @@ STOPS_AT = {
     "msgspec": ("holdfast.patterns._values.typed", "holdfast.patterns._values.tagged"),
     "pydantic": ("holdfast.patterns._values.typed",),
     "fsspec": ("holdfast_cli.backup.store",),
-<<<<<<< HEAD
     "rdb": ("holdfast_cli.files.redis.snapshots",),
-=======
     "h2": ("holdfast._shared.network.python_channel",),
->>>>>>> 6ab31afd (wip)
     "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*",),
     "cryptography": ("holdfast_cli.certs.authority", "holdfast_cli.backup.encryption"),

@@ -13,8 +13,8 @@ from holdfast.patterns import BlockingCached, Cached, LoadError, PatternError, b
 from holdfast.patterns._cache import metrics
 from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.patterns.cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
-from tests.unit.holdfast.patterns.cache.test_filler import PATIENT, client, turns  # noqa: F401
+from tests.unit.holdfast.patterns._cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._cache.test_filler import PATIENT, client, turns  # noqa: F401
 
 # ruff: noqa: F811 - imported fixtures
 

@@ -23,7 +23,7 @@ from holdfast.patterns import (
 from holdfast.patterns._cache import reader
 from holdfast.testing import FakeBlockingClient, FakeClient
 
-from tests.unit.holdfast.patterns.cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
 
 PATIENT = {"prefix": "f/", "ttl": 60, "cache_timeout": 30}
 
