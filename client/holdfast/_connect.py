@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 from holdfast._near.session import NearSession, checked_prefixes
-from holdfast._process import green_threads
+from holdfast._process import fork_locks, green_threads
 from holdfast._process.not_waiting import waits_by_default
 from holdfast._session.session import Session
 from holdfast._shared.network.api_token import ApiToken
@@ -171,7 +171,8 @@ def check_settings(
     green_threads.check_threads()
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
-    credentials = find_credentials(tls, endpoints or os.environ.get(VARIABLE, ""))
+    with fork_locks.new_lock():
+        credentials = find_credentials(tls, endpoints or os.environ.get(VARIABLE, ""))
     if near_cache is not None:
         prefixes = checked_prefixes(near_cache)
         near_cache = near_cache._replace(prefixes=prefixes)  # they may have been an iterator

@@ -106,6 +106,30 @@ def test_a_client_that_does_not_wait_serves_each_process(secured_environment, pa
     assert "holdfast_wrong" not in said.stderr  # no token is logged
 
 
+def test_a_fork_waits_until_the_loop_of_a_client_pauses():
+    """In the middle of a TLS handshake, the loop's thread may hold a lock that the child needs."""
+    program = """
+import os, threading
+from holdfast._blocking.loop_thread import LoopThread
+from holdfast._process import fork_locks
+fork_locks.WAIT_S = 60
+thread, steps, is_busy, is_forking = LoopThread(), [], threading.Event(), threading.Event()
+async def work():
+    is_busy.set()
+    is_forking.wait()
+    steps.append("done")
+os.register_at_fork(before=is_forking.set)
+threading.Thread(target=thread.run, args=(work(),)).start()
+is_busy.wait()
+if os.fork() == 0:
+    os._exit(not steps)
+print(os.wait()[1])
+thread.run(work())
+"""
+    command = [sys.executable, "-c", program]
+    assert subprocess.run(command, check=True, capture_output=True, text=True, timeout=100).stdout == "0\n"
+
+
 def test_a_child_does_not_collect_its_parents_garbage():
     """That could release objects of gRPC, which would wait for the parent's locks or end its connections."""
     program = """

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from holdfast._process import fork_guard, green_threads
+from holdfast._process import fork_guard, fork_locks, green_threads
 from holdfast._process.home_loop import CLOSED
 from holdfast.errors import ClientUnusableError, Reason
 
@@ -44,14 +44,14 @@ class LoopThread:
 
     Attributes:
         turn: held by the loop except while it waits. A thread that holds it may use the objects of the loop,
-            but must not schedule anything.
+            but must not schedule anything. A fork waits for it.
     """
 
     def __init__(self) -> None:
         green_threads.check_threads()
         green_threads.check_waiting()
         self.birth = fork_guard.OwnerProcess()
-        self.turn = threading.RLock()
+        self.turn = fork_locks.new_lock()
         self._loop = asyncio.SelectorEventLoop(_Selector(self.turn))
         self._is_stopped = False
         self._lock = threading.RLock()  # held while work is submitted, so that none is after `stop`

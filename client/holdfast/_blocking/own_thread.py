@@ -16,6 +16,7 @@ import time
 from typing import Any, Final
 
 from holdfast._blocking.loop_thread import LoopThread
+from holdfast._process import fork_locks
 from holdfast._session.call import SESSION, Answer, Call, Frame
 from holdfast._session.session import Session
 from holdfast._session.streams.stream import NodeStream
@@ -203,7 +204,7 @@ class OwnThread:
         with self._thread.turn:
             context, name = self._session.channels.direct_tls(target.host)
         limit_s = min(DIAL_S, DIAL_SHARE * (call.deadline - call.started))
-        with contextlib.ExitStack() as stack:
+        with fork_locks.new_lock(), contextlib.ExitStack() as stack:
             connection = stack.enter_context(
                 socket.create_connection((stream.direct_host, target.port), limit_s)
             )

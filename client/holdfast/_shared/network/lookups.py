@@ -21,6 +21,8 @@ from collections.abc import Iterable
 from concurrent.futures import Future
 from typing import Final
 
+from holdfast._process import fork_locks
+
 log = logging.getLogger("holdfast")
 
 SLOW_S: Final = 0.5
@@ -62,7 +64,8 @@ class _Name:
     def _look_up(self, lookup: Future[None]) -> None:
         trouble = ""
         try:
-            found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
+            with fork_locks.new_lock():
+                found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
             self.addresses = tuple(dict.fromkeys(str(info[4][0]) for info in found))
         except UnicodeError:
             self.failure = socket.EAI_NONAME, "not a valid name"

@@ -1,0 +1,52 @@
+"""Locks that a fork waits for, so that it does not catch a thread of the SDK inside a library of C.
+
+OpenSSL and the system's resolver have locks of their own. If a thread of the parent holds one at the fork,
+the child hangs in its first handshake or lookup. That is likely: a client makes both in the background right
+after its first call, which is when a server that has loaded the program forks its workers.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+import weakref
+from typing import Final
+
+WAIT_S: Final = 1.0
+"""A fork waits this long for all locks together. A thread that needs longer waits for the network."""
+
+_locks: Final[set[weakref.ref[threading.RLock]]] = set()
+_held: Final[dict[int, list[threading.RLock]]] = {}  # by the thread that forks
+
+
+def new_lock() -> threading.RLock:
+    """A lock that is acquired before each fork of this process, and released in the parent after it."""
+    lock = threading.RLock()
+    _locks.add(weakref.ref(lock, _locks.discard))
+    return lock
+
+
+def _acquire_all() -> None:
+    held = _held[threading.get_ident()] = []
+    deadline, seen = time.monotonic() + WAIT_S, set[object]()
+    while new := _locks - seen:  # a thread that is waited for may make more
+        seen |= new
+        for reference in new:
+            lock = reference()
+            if lock is not None and lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
+                held.append(lock)
+
+
+def _release_all() -> None:
+    for lock in _held.pop(threading.get_ident(), ()):
+        lock.release()
+
+
+def _forget_all() -> None:
+    _locks.clear()
+    _held.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_acquire_all, after_in_parent=_release_all, after_in_child=_forget_all)
