@@ -10,7 +10,7 @@ from holdfast._process.elapsed import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
-from holdfast.patterns._outages.shards import STALL_S, Shards, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, STALL_S, Shards, is_outage, log
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -113,7 +113,7 @@ class Cluster:
         """
         shards, task, has_settled = self.shards, None, False
         try:
-            if not insists and shards.is_down(key, is_write=True):
+            if not await self._may_write(key, limit_s, insists):
                 return None
             task = shards.start(operation())
             has_ended = await shards.wait(key, task, limit_s, is_write=True)
@@ -133,6 +133,39 @@ class Cluster:
         finally:
             if not has_settled:
                 self.invalidations.after(task, Scope(prefix, frozenset([key])))
+
+    async def attempt(
+        self,
+        key: bytes,
+        operation: Callable[[], Coroutine[Any, Any, T]],
+        limit_s: float,
+        *,
+        insists: bool = False,
+    ) -> T | None:
+        """As `write`, for locks and counters: it invalidates nothing, and may take effect late."""
+        shards = self.shards
+        if not await self._may_write(key, limit_s, insists):
+            return None
+        task = shards.start(operation())
+        task.add_done_callback(lambda _: self.invalidations.written(key))
+        has_ended = await shards.wait(key, task, limit_s, is_write=True)
+        try:
+            return task.result() if has_ended or (insists and await shards.insist(key, task)) else None
+        except HoldfastError as problem:
+            if not is_outage(problem):
+                raise
+            return None
+
+    async def _may_write(self, key: bytes, limit_s: float, insists: bool) -> bool:
+        """Waits for an earlier invalidation of the key, which would undo the write."""
+        shards, until_ms = self.shards, elapsed_ms() + 1000 * (self.client.timeout_s if insists else limit_s)
+        while shards.may_return_soon(key) if insists else not shards.is_down(key, is_write=True):
+            if not self.invalidations.covers(key):
+                return True
+            if elapsed_ms() > until_ms:
+                break
+            await asyncio.sleep(PAUSE_S / 10)
+        return False
 
     def later(self, delay_s: float, scope: Scope) -> None:
         """Bypasses keys from now on, and invalidates them after a delay."""

@@ -122,11 +122,12 @@ class Shards:
 
     async def insist(self, key: bytes, task: asyncio.Future[Any]) -> bool:
         """Goes on waiting after `wait`, while an election can end the outage. Returns as `wait` does."""
-        while not task.done() and self._may_return_soon(key):
+        while not task.done() and self.may_return_soon(key):
             await asyncio.wait([task], timeout=PAUSE_S)
         return task.done()
 
-    def _may_return_soon(self, key: bytes) -> bool:
+    def may_return_soon(self, key: bytes) -> bool:
+        """Whether the shard is up, or an election can still end its outage."""
         group, client = self.group_of(key), self._client
         if group not in self.down or group in self._answering:
             return True

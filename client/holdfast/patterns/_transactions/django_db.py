@@ -35,6 +35,13 @@ def install() -> None:
     search.recognize("django.CursorWrapper", lambda cursor: _readers(cursor.db))
 
 
+def use_connections() -> None:
+    """Makes the transactions of this thread the caller's, also those that began before `install`."""
+    for db in connections.all(initialized_only=True):
+        for transaction in _readers(db):
+            use(transaction)
+
+
 def end_thread() -> None:
     if settings.configured:
         connections.close_all()
@@ -75,6 +82,7 @@ def _begin(db: Any) -> None:
 
 def _end(db: Any, *, may_be_committed: bool, is_committed: bool = False) -> None:
     if transaction := _open.pop(db, None):
+        transaction.is_committed = is_committed
         if may_be_committed:
             transaction.repeat_invalidations()
         transaction.end(is_committed=is_committed)

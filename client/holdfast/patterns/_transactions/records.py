@@ -113,14 +113,20 @@ class Record:
 
 
 class Transaction(Record):
-    """One transaction of a connection. Views still read it after its end."""
+    """One transaction of a connection. Views still read it after its end.
+
+    Attributes:
+        undone_ms: when it last rolled back to a savepoint, after a write.
+        is_committed: known for Django, before its invalidations are repeated.
+    """
 
     def __init__(self, connection: object, *, is_new: bool) -> None:
         super().__init__(elapsed_ms() if is_new else -math.inf)
         self._connection: weakref.ref[object] | None = weakref.ref(connection)
         self._since_ms = math.inf if is_new else -math.inf
         self._has_written = not is_new
-        self._has_undone = False
+        self.undone_ms = -math.inf
+        self.is_committed = False
 
     @property
     def is_open(self) -> bool:
@@ -145,12 +151,12 @@ class Transaction(Record):
         if kind is Kind.WRITE:
             self._has_written = True
         elif kind in (Kind.UNDO, Kind.ROLLBACK) and self._has_written:
-            self._has_undone = True
+            self.undone_ms = elapsed_ms()
 
     def end(self, *, is_committed: bool = False) -> None:
         self._connection = None
         self.drop_invalidations()
-        if is_committed and not self._has_undone:
+        if is_committed and self.undone_ms == -math.inf:
             self._has_written = False
 
 

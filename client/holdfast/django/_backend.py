@@ -1,0 +1,305 @@
+"""Django's cache API. Each method is written once, as a coroutine for threads and tasks; see `callers.py`."""
+
+from __future__ import annotations
+
+import fnmatch
+import inspect
+import math
+import re
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+
+from holdfast.blocking import BlockingClient
+from holdfast.django._alias import alias_of
+from holdfast.django._operations import Operations
+from holdfast.django._options import options_of
+from holdfast.django._values import KEY_MAX, MISSING, lifetime_ms, loads, prefix_of, shortened
+from holdfast.patterns import BlockingLock, Lease
+from holdfast.patterns._cache import switch
+from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Version = int | None
+
+
+def _both(
+    method: Callable[Concatenate[HoldfastCache, Caller, P], Coroutine[Any, Any, T]],
+) -> tuple[
+    Callable[Concatenate[HoldfastCache, P], T],
+    Callable[Concatenate[HoldfastCache, P], Coroutine[Any, Any, T]],
+]:
+    """The plain and the async form of a method."""
+
+    @wraps(method)
+    def plain(self: HoldfastCache, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return finished(method(self, self._alias.caller(blocks=True), *args, **kwargs))
+
+    @wraps(method)
+    async def awaited(self: HoldfastCache, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await method(self, self._alias.caller(blocks=False), *args, **kwargs)
+
+    own, _caller, *others = inspect.signature(method).parameters.values()
+    for each in (plain, awaited):
+        vars(each)["__signature__"] = inspect.Signature([own, *others])
+    return plain, awaited
+
+
+class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
+    """A cache in a Holdfast cluster. See docs/guide/django.md. Raises ImproperlyConfigured.
+
+    `close` keeps the connection: Django calls it after each request.
+    """
+
+    def __init__(self, location: str | Iterable[str] | None, params: Mapping[str, Any]) -> None:
+        super().__init__(params)
+        if isinstance(params.get("TIMEOUT"), float):  # Django drops the fraction
+            self.default_timeout = params["TIMEOUT"]
+        self._alias = alias_of(options_of(location, params.get("OPTIONS", {})), str(self.key_prefix))
+        self._missed: bytes | None = None  # the session that `cached_db` is loading from the database
+
+    @property
+    def client(self) -> BlockingClient:
+        """The client of this cache, for `@cached` and the like. Usable at import, and after a fork."""
+        return self._alias.client
+
+    def _place(self, key: Any, version: Version) -> tuple[Operations, bytes]:
+        operations = self._alias.operations_for(key)
+        name = operations.store.prefix + str(self.make_key(key, version)).encode("utf-8", "surrogatepass")
+        return operations, name if len(name) <= KEY_MAX else shortened(name)
+
+    def _places(self, keys: Iterable[Any], version: Version) -> dict[Operations, dict[bytes, Any]]:
+        places: dict[Operations, dict[bytes, Any]] = defaultdict(dict)
+        for key in keys:
+            operations, name = self._place(key, version)
+            places[operations][name] = key
+        return places
+
+    def _ttl_ms(self, timeout: Any) -> int | None:
+        return lifetime_ms(self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout)
+
+    # ---- reading ----
+
+    def get(self, key: Any, default: Any = None, version: Version = None) -> Any:
+        caller, (operations, name) = self._alias.caller(blocks=True), self._place(key, version)
+        bound_ms = operations.store.bound_ms
+        # A hit in the near cache takes less time than a coroutine does.
+        if bound_ms and (hit := caller.cluster.from_memory(name, bound_ms)) is not None:
+            change = operations.transactions.find(name)
+            return loads(change.current if change else hit.value, default)
+        return self._noted(operations, name, finished(operations.get(caller, name, default)))
+
+    async def aget(self, key: Any, default: Any = None, version: Version = None) -> Any:
+        caller, (operations, name) = self._alias.caller(blocks=False), self._place(key, version)
+        return self._noted(operations, name, await operations.get(caller, name, default))
+
+    def _noted(self, operations: Operations, name: bytes, value: Any) -> Any:
+        if operations is self._alias.copies:
+            self._missed = name if value is None else None
+        return value
+
+    async def _has_key(self, caller: Caller, key: Any, version: Version = None) -> bool:
+        operations, name = self._place(key, version)
+        return await operations.get(caller, name) is not MISSING
+
+    async def _get_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> dict[Any, Any]:
+        found: dict[Any, Any] = {}
+        for operations, names in self._places(keys, version).items():
+            values = await operations.get_many(caller, names)
+            found |= {key: values[name] for name, key in names.items() if values[name] is not MISSING}
+        return found
+
+    async def _get_or_set(
+        self, caller: Caller, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
+    ) -> Any:
+        (operations, name), ttl_ms = self._place(key, version), self._ttl_ms(timeout)
+        if callable(default):
+            is_thread = isinstance(caller, ThreadCaller)
+            function = default if is_thread else _in_task(default)
+            if switch.is_off():
+                return function() if is_thread else await function()
+            return await operations.get_or_load(caller, name, function, ttl_ms)
+        if (value := await operations.get(caller, name)) is not MISSING:
+            return value
+        if type(default) is not int and operations.transactions.open(caller, only_written=True):
+            await operations.set(caller, {name: default}, ttl_ms)
+            return default
+        is_added = await operations.add(caller, name, default, ttl_ms, is_lock=False)
+        return default if is_added else await operations.get(caller, name, default)
+
+    has_key, ahas_key = _both(_has_key)
+    get_many, aget_many = _both(_get_many)
+    get_or_set, aget_or_set = _both(_get_or_set)
+
+    # ---- writing ----
+
+    async def _set(
+        self,
+        caller: Caller,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: Version = None,
+        *,
+        nx: bool = False,
+    ) -> bool:
+        """Returns whether the value was stored. nx: as `add`."""
+        (operations, name), ttl_ms = self._place(key, version), self._ttl_ms(timeout)
+        if nx:
+            return await operations.add(caller, name, value, ttl_ms)
+        if name == self._missed:
+            self._missed = None
+            return await self._alias.copies.fill(caller, name, value, ttl_ms)
+        return not await operations.set(caller, {name: value}, ttl_ms)
+
+    async def _set_many(
+        self, caller: Caller, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: Version = None
+    ) -> list[Any]:
+        failed = []
+        for operations, names in self._places(data, version).items():
+            values = {name: data[key] for name, key in names.items()}
+            failed += [names[name] for name in await operations.set(caller, values, self._ttl_ms(timeout))]
+        return failed
+
+    async def _add(
+        self, caller: Caller, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
+    ) -> bool:
+        return await self._set(caller, key, value, timeout, version, nx=True)
+
+    async def _touch(
+        self, caller: Caller, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: Version = None
+    ) -> bool:
+        operations, name = self._place(key, version)
+        return await operations.touch(caller, name, self._ttl_ms(timeout))
+
+    async def _incr(
+        self,
+        caller: Caller,
+        key: Any,
+        delta: Any = 1,
+        version: Version = None,
+        *,
+        ignore_key_check: bool = False,
+    ) -> Any:
+        """ignore_key_check: a missing key counts as 0, and never expires."""
+        operations, name = self._place(key, version)
+        value = await operations.incr(caller, name, delta)
+        if value is MISSING and ignore_key_check:
+            await operations.add(caller, name, 0, None, is_lock=False)
+            value = await operations.incr(caller, name, delta)
+        if value is MISSING or value is None:
+            raise ValueError(f"Key '{key}' not found" + ": the cache does not answer" * (value is None))
+        return value
+
+    set, aset = _both(_set)
+    set_many, aset_many = _both(_set_many)
+    add, aadd = _both(_add)
+    touch, atouch = _both(_touch)
+    incr, aincr = _both(_incr)
+
+    # ---- deleting ----
+
+    async def _delete(self, caller: Caller, key: Any, version: Version = None) -> bool:
+        operations, name = self._place(key, version)
+        return await operations.delete(caller, [name])
+
+    async def _delete_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> None:
+        for operations, names in self._places(keys, version).items():
+            await operations.delete(caller, names)
+
+    async def _clear(self, caller: Caller) -> None:
+        values, copies = self._alias.values, self._alias.copies
+        try:
+            await values.delete_range(caller, values.store.prefix)
+        finally:
+            await copies.delete_range(caller, copies.store.prefix, may_raise=values.store.confirms)
+
+    delete, adelete = _both(_delete)
+    delete_many, adelete_many = _both(_delete_many)
+    clear, aclear = _both(_clear)
+
+    # ---- as in django-redis ----
+
+    async def _ttl(self, caller: Caller, key: Any, version: Version = None) -> int | None:
+        """The seconds until the key expires. 0: it is missing. None: it never expires."""
+        operations, name = self._place(key, version)
+        left_ms = await operations.left_ms(caller, name)
+        return None if left_ms is None else math.ceil(left_ms / 1000)
+
+    async def _persist(self, caller: Caller, key: Any, version: Version = None) -> bool:
+        return await self._touch(caller, key, None, version)
+
+    async def _keys(self, caller: Caller, search: str, version: Version = None) -> list[str]:
+        """The keys that match a pattern with *, ? and []. During an outage there are none."""
+        matches = await self._matching(caller, search, version) or {}
+        return [key for key in matches.values() if key is not None]
+
+    async def _delete_pattern(
+        self, caller: Caller, pattern: str, version: Version = None, *, itersize: int | None = None
+    ) -> int:
+        """Returns how many keys it has deleted. During an outage, all that begin as the pattern does go."""
+        del itersize
+        operations, start = self._start_of(pattern, version)
+        matches = await self._matching(caller, pattern, version)
+        if matches is None:
+            await operations.delete_range(caller, start)
+            return 0
+        await operations.delete(caller, matches)
+        return sum(key is not None for key in matches.values())
+
+    def _start_of(self, pattern: str, version: Version) -> tuple[Operations, bytes]:
+        """How all keys that match begin."""
+        operations, name = self._place(re.split(r"[*?\[]", pattern)[0], version)
+        if not str(self.make_key(pattern, version)).endswith(pattern):
+            raise ValueError("patterns need a KEY_FUNCTION whose result ends with the key")
+        return operations, name.partition(b"\xff")[0] if len(name) == KEY_MAX else name
+
+    async def _matching(
+        self, caller: Caller, pattern: str, version: Version
+    ) -> dict[bytes, str | None] | None:
+        """The caller's key for each name, or None if it has only a mark. None: an outage."""
+        operations, start = self._start_of(pattern, version)
+        if (names := await operations.scan(caller, start)) is None:
+            return None
+        skipped = len(operations.store.prefix) + len(str(self.make_key("", version)).encode())
+        keys = {name: name[skipped:].decode(errors="replace") for name in names}
+        return {
+            name: key if names[name] else None
+            for name, key in keys.items()
+            if fnmatch.fnmatchcase(key, pattern)
+        }
+
+    ttl, attl = _both(_ttl)
+    persist, apersist = _both(_persist)
+    expire, aexpire = touch, atouch
+    keys, akeys = _both(_keys)
+    delete_pattern, adelete_pattern = _both(_delete_pattern)
+
+    def iter_keys(self, search: str, itersize: int | None = None, version: Version = None) -> Iterator[str]:
+        del itersize
+        return iter(self.keys(search, version))
+
+    def lock(
+        self, key: Any, version: Version = None, timeout: float | None = None, *, blocking_timeout: float = 30
+    ) -> AbstractContextManager[Lease]:
+        """A `BlockingLock` for a `with` statement. It is renewed while it is held, so `timeout` is unused."""
+        del timeout
+        options = self._alias.options
+        name = prefix_of("django-lock", str(self.key_prefix)) + str(self.make_key(key, version)).encode()
+        lock = BlockingLock(options.connect(options.lock_namespace), shortened(name))
+        return lock.hold(wait=blocking_timeout)
+
+
+def _in_task(function: Callable[[], Any]) -> Callable[[], Any]:
+    """Makes a function run in the caller's task, as Django's own backends do. It may also be async."""
+
+    async def call() -> Any:
+        result = function()
+        return await result if inspect.isawaitable(result) else result
+
+    return call

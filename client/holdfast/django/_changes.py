@@ -1,0 +1,139 @@
+"""What a database transaction has changed in a cache. Only its own caller sees that before the commit."""
+
+from __future__ import annotations
+
+import math
+import weakref
+from functools import partial
+from typing import Final, NamedTuple
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.protocol.arguments import TTL_MS_MIN
+from holdfast.django._store import Store, together
+from holdfast.patterns._outages.callers import Caller, from_anywhere
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.invalidations import Scope
+from holdfast.patterns._transactions import django_db, records
+from holdfast.patterns._transactions.records import INVALIDATIONS_MAX, Invalidation, Transaction
+
+HELD_BYTES_MAX: Final = 64 << 20  # of one transaction; further values are deleted instead of set
+
+
+class Change(NamedTuple):
+    """A value that a transaction holds back, or without `data` a delete.
+
+    Attributes:
+        mark: at the commit it is stored if the key still has this revision. 0: the key is deleted then.
+            None: nothing happens then.
+        at_ms: when it was made. A rollback to a savepoint after that may have undone its row.
+    """
+
+    data: bytes | None
+    mark: int | None
+    at_ms: float = 0
+    ttl_ms: int | None = None
+
+    @property
+    def left_ms(self) -> int | None:
+        """None: it never expires."""
+        if self.ttl_ms is None:
+            return None
+        left_ms = math.ceil(self.at_ms + self.ttl_ms - elapsed_ms())
+        return max(left_ms, TTL_MS_MIN) if left_ms > 0 else 0
+
+    @property
+    def current(self) -> bytes | None:
+        return None if self.left_ms == 0 else self.data
+
+
+DELETED: Final = Change(None, 0)
+
+
+class Changes:
+    """Those of one transaction in one store.
+
+    Attributes:
+        added: keys that it has taken with `add`. Their delete releases a lock, so it is not repeated.
+        ranges: prefixes that it has deleted.
+    """
+
+    def __init__(self) -> None:
+        self.by_key: dict[bytes, Change] = {}
+        self.added: set[bytes] = set()
+        self.ranges: set[bytes] = set()
+        self._bytes = 0
+
+    def put(self, key: bytes, change: Change) -> None:
+        self.forget(key)
+        if len(self.by_key) >= INVALIDATIONS_MAX:
+            records.warn_once(
+                f"A database transaction has changed more than {INVALIDATIONS_MAX} keys of a cache. Further "
+                "ones may keep their old values. Commit more often, or change them after the commit."
+            )
+            return
+        if self._bytes + len(change.data or b"") > HELD_BYTES_MAX:
+            change = DELETED
+        self.by_key[key] = change
+        self._bytes += len(change.data or b"")
+
+    def forget(self, key: bytes) -> None:
+        self._bytes -= len(self.by_key.pop(key, DELETED).data or b"")
+
+    async def commit(self, cluster: Cluster, store: Store, valid_after_ms: float) -> None:
+        """Runs on the client's event loop. Values from before that time are deleted instead of stored."""
+        ranges, deleted, writes = tuple(self.ranges), set(), []
+        for key, change in self.by_key.items():
+            if change.mark and change.at_ms > valid_after_ms and (data := change.current) is not None:
+                mark = 0 if key.startswith(ranges) else change.mark
+                writes.append(partial(store.publish, cluster, key, mark, data, change.left_ms))
+            elif change.mark is not None:
+                deleted.add(key)
+        scopes = [*map(Scope, ranges), *([Scope(store.prefix, frozenset(deleted))] if deleted else ())]
+        await together(partial(store.delete, cluster, scope, may_raise=False) for scope in scopes)
+        await together(writes)
+
+
+class Transactions:
+    """Finds the changes of the current caller in one store."""
+
+    def __init__(self, store: Store, *, follows: bool) -> None:
+        self._store, self._follows = store, follows
+        self._changes: weakref.WeakKeyDictionary[records.Record, Changes] = weakref.WeakKeyDictionary()
+
+    def known(self) -> list[Changes]:
+        return [self._changes[each] for each in records.used.get() if each.is_open and each in self._changes]
+
+    def find(self, key: bytes) -> Change | None:
+        """Called for every hit."""
+        for record in records.used.get():
+            if record.invalidations and (changes := self._changes.get(record)) and key in changes.by_key:
+                return changes.by_key[key]
+        return None
+
+    def open(self, caller: Caller, *, only_written: bool = False) -> list[Changes]:
+        """One for each open transaction of the caller, the outermost first."""
+        if not self._follows:
+            return []
+        django_db.use_connections()
+        return [
+            self._changes.get(each) or self._begin(caller.cluster, each)
+            for each in records.used.get()
+            if isinstance(each, Transaction) and each.is_open and (each.has_written or not only_written)
+        ]
+
+    def hold(self, changes: Changes, key: bytes, change: Change) -> None:
+        """Makes it the only change of the key."""
+        for each in self.known():
+            each.forget(key)
+        changes.put(key, change)
+
+    def _begin(self, cluster: Cluster, transaction: Transaction) -> Changes:
+        changes = self._changes[transaction] = Changes()
+
+        def commit() -> None:
+            valid_after_ms = transaction.undone_ms if transaction.is_committed else math.inf
+            if changes.by_key or changes.ranges:
+                from_anywhere(cluster, partial(changes.commit, cluster, self._store, valid_after_ms))
+
+        transaction.add(Invalidation(changes.by_key.__contains__, commit, elapsed_ms()))
+        return changes

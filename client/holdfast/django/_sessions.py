@@ -1,0 +1,104 @@
+"""The keys of Django's session engines `cache` and `cached_db`.
+
+A deleted session leaves the mark ENDED, which `set` never replaces. So a request that has read the session
+before the logout cannot bring it back. Sessions are never read from the near cache.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from holdfast._shared.cached_values import RESERVED
+from holdfast.django._options import Options
+from holdfast.django._store import Store, latest, put_if, together
+from holdfast.django._values import data_of
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.patterns._outages.callers import Caller
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.invalidations import Scope
+from holdfast.types import Outcome, Reading
+
+SESSION: Final = "django.contrib.sessions.cache"  # how the keys of both engines begin
+COPY: Final = "django.contrib.sessions.cached_db"
+ENDED: Final = RESERVED + b"ended"
+ENDED_MS: Final = 3_600_000  # longer than a request takes
+
+
+class Unread(dict[str, Any]):
+    """Stands for a session of the engine `cache` during an outage.
+
+    For None or an exception, Django would delete the user's cookie, and a logout would delete nothing.
+    """
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (dict(self),)  # a login moves its content to a new key
+
+
+def not_saved(why: str = "the cluster does not take it") -> HoldfastError:
+    message = f"the session is not saved: {why}. With the engine cached_db, sessions do not need the cache"
+    return error(Reason.DEADLINE, message, outcome=Outcome.UNKNOWN)
+
+
+def _is_alive(seen: Reading) -> bool:
+    return seen.value != ENDED
+
+
+class SessionCopies(Store):
+    """For `cached_db`. The database has the session, so a miss is harmless."""
+
+    insists = True
+
+    def __init__(self, prefix: bytes, options: Options) -> None:
+        super().__init__(prefix, options)
+        self.confirms = options.confirm_deletes != "none"
+
+    async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
+        put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
+        return bool(await cluster.write(self.prefix, key, put, self.limit_s, insists=True))
+
+    async def fill(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
+        """The `set` after a miss. It waits for no election, and gives way to a save or a logout."""
+        is_free = lambda seen: _is_alive(seen) and data_of(seen) is None
+        put = partial(put_if, cluster.client, key, data, ttl_ms, is_free)
+        return bool(await cluster.attempt(key, put, self.limit_s))
+
+    async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> bool:
+        if scope.keys is None:
+            return await super().delete(cluster, scope, may_raise=may_raise)
+        calls = [partial(self._end, cluster, key, may_raise) for key in scope.keys]
+        return any(await together(calls))
+
+    async def _end(self, cluster: Cluster, key: bytes, may_raise: bool) -> bool:
+        put = partial(cluster.client.put, key, ENDED, ttl_ms=ENDED_MS, return_previous=True)
+        done = await cluster.write(self.prefix, key, put, self.limit_s, insists=self.confirms and may_raise)
+        if done is None:
+            return await super().delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=may_raise)
+        return done.previous is not None and not done.previous.startswith(RESERVED)
+
+
+class Sessions(SessionCopies):
+    """For `cache`. There is no other copy, so reads wait for an election, and a failed write raises."""
+
+    async def read(self, caller: Caller, key: bytes) -> Reading | None:
+        found = await super().read(caller, key)
+        return await caller.run(self._read_again(caller.cluster, key)) if found is None else found
+
+    async def _read_again(self, cluster: Cluster, key: bytes) -> Reading | None:
+        if cluster.invalidations.covers(key):
+            return None
+        return await cluster.attempt(key, partial(latest, cluster.client, key), self.limit_s, insists=True)
+
+    async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
+        put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
+        if (revision := await cluster.attempt(key, put, self.limit_s, insists=True)) is None:
+            raise not_saved()
+        return bool(revision)
+
+    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
+        if (is_added := await super().add(cluster, key, data, ttl_ms)) is None:
+            raise not_saved()  # for False, Django would try 10,000 other keys
+        return is_added

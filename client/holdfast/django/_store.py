@@ -1,0 +1,172 @@
+"""The operations of a cache on the cluster. All but `read` run on the client's event loop.
+
+- A `set` that fails leaves no old value: it is repeated as a delete.
+- `add`, `incr` and `touch` serve as locks and counters. If they fail, they say so and delete nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from holdfast._shared.cached_values import LOADING
+from holdfast._shared.protocol.arguments import TTL_MS_MIN, Compare, Step
+from holdfast.client import Client
+from holdfast.django._options import Options
+from holdfast.django._values import INT64, MISSING, data_of, dumps, loads
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason
+from holdfast.patterns._cache.markers import PLACEHOLDER_MS
+from holdfast.patterns._outages.callers import Caller
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
+from holdfast.patterns._outages.shards import is_outage
+from holdfast.types import Level, Reading
+
+T = TypeVar("T")
+
+PAGE_KEYS: Final = 500
+
+
+class Store:
+    """The keys at one prefix. A `ttl_ms` of None stands for no expiry."""
+
+    insists = False  # writes wait for an election
+
+    def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
+        self.prefix, self.bound_ms, self.limit_s = prefix, bound_ms, options.limit_s
+        self.confirms = options.confirm_deletes == "all"
+
+    async def read(self, caller: Caller, key: bytes) -> Reading | None:
+        """None: the key is not available."""
+        return await caller.read(key, self.bound_ms, self.limit_s)
+
+    async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
+        put = partial(cluster.client.put, key, data, ttl_ms=ttl_ms)
+        return await cluster.write(self.prefix, key, put, self.limit_s) is not None
+
+    async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> bool:
+        """Whether a key is known to have existed. Raises InvalidationError."""
+        must_confirm = self.confirms and may_raise
+        return await cluster.invalidations.invalidate(scope, self.limit_s, must_confirm=must_confirm)
+
+    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool | None:
+        """None: the cluster has not answered."""
+        client, is_abandoned = cluster.client, False
+
+        async def add() -> bool:
+            revision = await put_if(client, key, data, ttl_ms, lambda seen: data_of(seen) is None)
+            if revision and is_abandoned:  # a lock that nobody would release
+                await client.delete(key, if_revision=revision)
+            return bool(revision)
+
+        try:
+            return await cluster.attempt(key, add, self.limit_s, insists=self.insists)
+        finally:
+            is_abandoned = True
+
+    async def incr(self, cluster: Cluster, key: bytes, delta: Any) -> Any:
+        """The new value. MISSING: there is none. None: the cluster has not answered."""
+        return await cluster.attempt(key, partial(_incr, cluster.client, key, delta), self.limit_s)
+
+    async def touch(self, cluster: Cluster, key: bytes, ttl_ms: int | None) -> bool:
+        async def touch() -> bool:
+            while data_of(seen := await latest(cluster.client, key)) is not None:
+                is_same = Compare.revision(key, seen.revision)
+                if await cluster.client.txn([is_same], [Step.touch(key, ttl_ms=ttl_ms)]):
+                    return True
+            return False
+
+        return bool(await cluster.attempt(key, touch, self.limit_s, insists=self.insists))
+
+    # ---- a `set` in two steps ----
+
+    async def reserve(self, cluster: Cluster, key: bytes) -> int:
+        """A revision of the key that any write or delete changes. 0: the cluster has not answered."""
+
+        async def reserve() -> int:
+            marked = await put_if(cluster.client, key, LOADING, PLACEHOLDER_MS, lambda seen: not seen)
+            return marked or (await latest(cluster.client, key)).revision
+
+        return await cluster.attempt(key, reserve, self.limit_s) or 0
+
+    async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
+        """Stores a value. If the key has changed, nobody knows which is newer, so it is deleted."""
+        put = partial(cluster.client.compare_and_set, key, mark, data, ttl_ms=ttl_ms)
+        try:
+            await cluster.write(self.prefix, key, put, self.limit_s, insists=self.insists)
+        except ConditionFailedError:
+            await self.delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=False)
+
+    # ---- ranges ----
+
+    async def scan(self, cluster: Cluster, prefix: bytes) -> dict[bytes, bool] | None:
+        """The keys, and whether each has a value. None: the cluster has not answered."""
+        client, shards, cursor = cluster.client, cluster.shards, b""
+        found: dict[bytes, bool] = {}
+        while True:
+            page = shards.start(client.scan_page(prefix=prefix, from_=cursor, limit=PAGE_KEYS))
+            if not await shards.wait(prefix, page, self.limit_s, is_range=True):
+                return None
+            try:
+                items, cursor, served = page.result()
+            except HoldfastError as problem:
+                if not is_outage(problem):
+                    raise
+                return None
+            for key, value, revision, ttl_ms in items:
+                has_value = data_of(Reading(value, revision, ttl_ms, served)) is not None
+                found[key] = has_value and not cluster.invalidations.covers(key)
+            if not cursor:
+                return found
+
+
+async def together(calls: Iterable[Callable[[], Coroutine[Any, Any, T]]]) -> list[T]:
+    """Runs the calls so that they share requests."""
+    waiting = list(calls)
+    if len(waiting) == 1:
+        return [await waiting[0]()]
+    results: list[T] = []
+    for first in range(0, len(waiting), AT_ONCE):
+        results += await asyncio.gather(*(call() for call in waiting[first : first + AT_ONCE]))
+    return results
+
+
+async def latest(client: Client, key: bytes) -> Reading:
+    return await client.get(key, level=Level.LINEARIZABLE)
+
+
+async def put_if(
+    client: Client, key: bytes, data: bytes, ttl_ms: int | None, may_replace: Callable[[Reading], bool]
+) -> int:
+    """Returns the new revision; 0: the key has something that must stay."""
+    while may_replace(seen := await latest(client, key)):
+        try:
+            return (await client.compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)).revision
+        except ConditionFailedError:
+            continue
+    return 0
+
+
+async def _incr(client: Client, key: bytes, delta: Any) -> Any:
+    if type(delta) is int and delta in INT64:
+        try:
+            done = await client.txn([Compare.exists(key)], [Step.increment(key, delta)])
+        except HoldfastError as problem:
+            if problem.reason not in {Reason.WRONG_TYPE, Reason.CONDITION_FAILED}:
+                raise
+        else:
+            return done.results[0].number if done else MISSING
+    # The cluster cannot add these: a float, a Decimal, or more than 64 bits.
+    while (value := loads((seen := await latest(client, key)).value)) is not MISSING:
+        total = value + delta
+        if (data := dumps(total, key)) is None:
+            break
+        ttl_ms = max(seen.ttl_ms, TTL_MS_MIN) if seen.ttl_ms else None
+        try:
+            await client.compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)
+        except ConditionFailedError:
+            continue
+        return total
+    return MISSING

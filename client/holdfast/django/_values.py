@@ -1,0 +1,91 @@
+"""The stored form of keys, values and timeouts.
+
+A 64-bit int is decimal text, which the cluster can increment. Everything else is a pickle, compressed if it
+would be too large otherwise. Values that begin with RESERVED are marks, and count as missing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import pickle
+import zlib
+from datetime import timedelta
+from typing import Any, Final
+from urllib.parse import quote
+
+from holdfast._shared.cached_values import RESERVED
+from holdfast._shared.protocol.argument_types import real
+from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
+from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from holdfast.patterns._arguments import SUFFIX_BYTES
+from holdfast.types import Reading
+
+log = logging.getLogger("holdfast.django")
+
+MISSING: Final[Any] = object()
+INT64: Final = range(-(2**63), 2**63)
+KEY_MAX: Final = KEY_BYTES_MAX - SUFFIX_BYTES
+PREFIX_MAX: Final = 200
+PICKLE_BYTES_MAX: Final = 16 << 20  # larger ones are not worth the time to compress them
+NEVER_MS: Final = TTL_MS_MAX // 2  # a longer time to live stands for none
+_PICKLED: Final = pickle.PROTO[0]
+_COMPRESSED: Final = b"z"
+
+
+def prefix_of(kind: str, key_prefix: str) -> bytes:
+    """No result begins another one, because the colons of KEY_PREFIX are quoted."""
+    quoted = quote(key_prefix, safe="", errors="surrogatepass").encode()
+    return b"%b:%b:" % (kind.encode(), shortened(quoted, PREFIX_MAX))
+
+
+def shortened(key: bytes, most: int = KEY_MAX) -> bytes:
+    """Replaces the end of a long key by a hash. No UTF-8 has the byte before that."""
+    if len(key) <= most:
+        return key
+    return b"%b\xff%b" % (key[: most - 65], hashlib.sha256(key).hexdigest().encode())
+
+
+def lifetime_ms(timeout: float | timedelta | None) -> int | None:
+    """None: it never expires. 0: it has expired."""
+    if timeout is None or (isinstance(timeout, int | float) and timeout > NEVER_MS / 1000):
+        return None
+    ms = 1000 * (timeout.total_seconds() if isinstance(timeout, timedelta) else real(timeout, "timeout"))
+    if ms <= 0:
+        return 0
+    return None if ms > NEVER_MS else max(TTL_MS_MIN, round(ms))
+
+
+def dumps(value: Any, key: bytes) -> bytes | None:
+    """None: it is too large. Raises what pickle raises."""
+    if type(value) is int and value in INT64:
+        return b"%d" % value
+    data = pickle.dumps(value, protocol=5)
+    if VALUE_BYTES_MAX < len(data) <= PICKLE_BYTES_MAX:
+        data = _COMPRESSED + zlib.compress(data, 1)
+    if len(data) > VALUE_BYTES_MAX:
+        log.warning("%r is not cached: it has %d bytes, at most %d", key, len(data), VALUE_BYTES_MAX)
+        return None
+    return data
+
+
+def loads(data: bytes | None, default: Any = MISSING) -> Any:
+    """Returns the default for what cannot be read, such as an object whose class is gone."""
+    if data is None:
+        return default
+    try:
+        if data[0] == _PICKLED:
+            return pickle.loads(data)  # noqa: S301 - the format of all of Django's backends
+        if data.startswith(_COMPRESSED):
+            return pickle.loads(zlib.decompress(data[1:]))  # noqa: S301
+        return default if data.startswith(RESERVED) else int(data)
+    except Exception as problem:  # noqa: BLE001 - a pickle may raise anything
+        log.warning("a cached value cannot be read (%r), so it counts as missing", problem)
+        return default
+
+
+def data_of(reading: Reading | None) -> bytes | None:
+    """None: the key is not available, is missing or has a mark."""
+    if reading is None or reading.value is None or reading.value.startswith(RESERVED):
+        return None
+    return reading.value
