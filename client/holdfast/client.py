@@ -656,7 +656,7 @@ class Client:
         """Closes the client and its watches. May be called more than once.
 
         Operations in progress fail: writes that were already sent with UnknownOutcomeError, all others as
-        refused. Only the invalidations and refreshes of `patterns` get up to `timeout_s` to finish.
+        refused. Only invalidations, refreshes and releases of locks get up to `timeout_s` to finish.
         """
         if self._home.is_closed:
             return

@@ -122,6 +122,27 @@ def test_locks_and_limits_are_exact_while_the_leader_is_killed(cluster, client):
     cluster.start()
 
 
+def test_limits_do_not_wait_for_a_cluster_that_is_known_to_be_down(cluster):
+    """Their client would wait for longer than the test may take. They count again when it is back."""
+    with holdfast.connect_blocking(cluster.endpoints, namespace="locks", timeout_s=600, wait=False) as safe:
+        strict = BlockingRateLimit(safe, prefix="down/", limit=1, per=600)
+        lenient = BlockingRateLimit(safe, prefix="down/", limit=1, per=600, fail_open=True)
+        assert strict.take("anna")
+        for node in cluster.nodes.values():
+            node.kill()
+        try:
+            assert lenient.take("anna").failed_open
+            with pytest.raises(holdfast.HoldfastError, match="does not answer"):
+                strict.take("anna")
+            with holdfast.connect_blocking(cluster.endpoints, timeout_s=600, wait=False) as late:
+                assert (
+                    BlockingRateLimit(late, prefix="down/", limit=1, per=1, fail_open=True).take().failed_open
+                )
+        finally:
+            cluster.start()
+        eventually(lambda: not lenient.take("anna"), "it counts again")
+
+
 def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client, url, tmp_path):
     """`Cached` takes the rows as fresh."""
     client.put("d/299", '"newer"', ttl=600)

@@ -16,6 +16,7 @@ import contextlib
 import logging
 from asyncio import AbstractEventLoop
 from asyncio import _get_running_loop as running_loop
+from collections.abc import Callable
 from typing import Any
 
 from holdfast._process import fork_guard
@@ -45,7 +46,7 @@ class HomeLoop:
         self._may_move = may_move
         self._is_closed = False
         self._process = fork_guard.OwnerProcess()
-        self._unfinished: dict[asyncio.Task[Any], str] = {}
+        self._unfinished: dict[asyncio.Future[Any], tuple[str, Callable[[], bool]]] = {}
 
     @property
     def is_closed(self) -> bool:
@@ -57,26 +58,31 @@ class HomeLoop:
         """Whether this process was forked since the object was created."""
         return self._process.is_inherited
 
-    def finish_before_close(self, task: asyncio.Task[Any], otherwise: str) -> None:
+    def finish_before_close(
+        self, task: asyncio.Future[Any], otherwise: str, only_if: Callable[[], bool] = lambda: True
+    ) -> None:
         """Lets `close_when_finished` wait for the task. otherwise: what is lost if it does not end."""
-        self._unfinished[task] = otherwise
+        self._unfinished[task] = otherwise, only_if
         task.add_done_callback(self._unfinished.pop)
+
+    def _to_finish(self) -> dict[asyncio.Future[Any], str]:
+        return {task: loss for task, (loss, only_if) in list(self._unfinished.items()) if only_if()}
 
     @property
     def has_unfinished(self) -> bool:
         """Whether such a task runs."""
-        return bool(self._unfinished)
+        return bool(self._to_finish())
 
     async def finish(self, timeout_s: float) -> None:
         """Waits for those tasks, also for the ones that they start, but no longer than this."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while self._unfinished:
-                    await asyncio.wait(self._unfinished)
+                while tasks := self._to_finish():
+                    await asyncio.wait(tasks)
 
     def log_unfinished(self, why: str) -> None:
         """Logs what is lost if those tasks do not end."""
-        for loss in sorted({loss for task, loss in list(self._unfinished.items()) if not task.done()}):
+        for loss in sorted({loss for task, loss in self._to_finish().items() if not task.done()}):
             log.warning("%s: %s", why, loss)
 
     async def close_when_finished(self, timeout_s: float) -> None:

@@ -7,7 +7,6 @@ Each class has a blocking form, and all work on the fakes of `holdfast.testing`.
 docs/guide/locks.md.
 """
 
-from holdfast.patterns._blocking import BlockingLock, BlockingRateLimit, BlockingSemaphore
 from holdfast.patterns._cache.blocking import BlockingCached
 from holdfast.patterns._cache.cached import Cached
 from holdfast.patterns._cache.decorator import cached
@@ -27,8 +26,9 @@ from holdfast.patterns._errors import (
     PatternError,
     StoreError,
 )
-from holdfast.patterns._leases import Lease, Lock, Semaphore
-from holdfast.patterns._rate_limit import Decision, RateLimit
+from holdfast.patterns._locks.leases import Lease
+from holdfast.patterns._locks.rate_limit import BlockingRateLimit, Decision, RateLimit
+from holdfast.patterns._locks.semaphores import BlockingLock, BlockingSemaphore, Lock, Semaphore
 from holdfast.patterns._values.serializers import BYTES, JSON, PICKLE, TEXT, Serializer
 
 __all__ = [

@@ -9,19 +9,12 @@ from uuid import UUID
 
 from holdfast._shared.protocol.argument_types import invalid, octets, real, whole, wrong_type
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
-from holdfast.client import Client
 from holdfast.keys import KEY_BYTES_MAX
 
 T = TypeVar("T")
 Seconds = float | timedelta
 Key = str | bytes | int | UUID
-SUFFIX_BYTES = 24  # for the name of a lease or of a permit
-
-
-def checked_client(client: object, name: str) -> Client:
-    if not isinstance(client, Client):
-        raise wrong_type("client", f"that of `await holdfast.connect()` (or use Blocking{name})", client)
-    return client
+SUFFIX_BYTES = 24  # for the name of a lease, a permit or a limit
 
 
 def duration_ms(given: Seconds, field: str, least: int = TTL_MS_MIN, *, or_zero: bool = False) -> int:

@@ -29,7 +29,7 @@ from holdfast.patterns._cache.settings import WAIT_S, Settings
 from holdfast.patterns._cache.source import Source, is_failure
 from holdfast.patterns._cache.turns import Shared, Ticket, Turn
 from holdfast.patterns._errors import LoadError, LoadTimeoutError
-from holdfast.patterns._leases import pauses, renew
+from holdfast.patterns._locks.leases import pauses, renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import is_outage, log

@@ -27,7 +27,7 @@ from holdfast.patterns._cache.markers import CLAIM_MS
 from holdfast.patterns._cache.settings import WAIT_S, Settings
 from holdfast.patterns._cache.turns import Ticket, Turn
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
-from holdfast.patterns._leases import renew
+from holdfast.patterns._locks.leases import renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import log

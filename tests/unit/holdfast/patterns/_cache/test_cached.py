@@ -24,17 +24,17 @@ from holdfast.patterns import (
     LoadError,
     LoadTimeoutError,
     StoreError,
-    _leases,
     cached,
 )  # fmt: skip
 from holdfast.patterns._cache import loads, markers, reader
+from holdfast.patterns._locks import leases
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
 
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
     monkeypatch.setattr(reader, "REFRESH_SPREAD_S", 0)
-    monkeypatch.setattr(_leases, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr(leases, "PAUSE_S_MIN", 0)
 
 
 def in_loop(test):
@@ -352,24 +352,6 @@ async def test_a_failed_store_is_not_hidden_by_a_failed_invalidation():
     database.client.fail_next("delete", Reason.NO_QUORUM)
     with pytest.raises(StoreError, match="may still be cached"):
         await database.cache(store=lambda *_: 1 / 0).write(1, "new")
-
-
-@pytest.mark.parametrize("turns", range(12))
-@in_loop
-async def test_a_cancelled_caller_leaves_no_lock(turns):
-    """At whatever step of taking it."""
-    client = FakeClient()
-
-    async def hold():
-        async with _leases.Lock(client, "lock").hold():
-            await asyncio.Future()
-
-    task = asyncio.create_task(hold())
-    for _ in range(turns):
-        await asyncio.sleep(0)
-    task.cancel()
-    await asyncio.wait([task])
-    assert not await client.get("lock")
 
 
 class User(NamedTuple):

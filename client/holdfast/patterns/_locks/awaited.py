@@ -1,0 +1,56 @@
+"""Catches a forgotten `await`. A coroutine is true, so `if limit.take():` would let everybody pass."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, TypeVar, cast
+
+from holdfast.errors import InvalidTypeError, Reason
+
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+
+class _Question(Coroutine[Any, Any, Any]):
+    """A coroutine without a truth value."""
+
+    def __init__(self, work: Coroutine[Any, Any, Any]) -> None:
+        self._work = work
+
+    def __bool__(self) -> bool:
+        self._work.close()
+        message = f"`await` is missing before `{self.__name__}(...)`; plain code needs the Blocking class"
+        raise InvalidTypeError(Reason.INVALID, message)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._work.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._work.send(value)
+
+    def throw(self, *problem: Any) -> Any:
+        return self._work.throw(*problem)
+
+    def close(self) -> None:
+        self._work.close()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._work, name)  # anyio and debuggers look at its state
+
+
+def must_be_awaited(method: F) -> F:
+    """Makes the coroutines of an async method raise when they are tested for truth."""
+
+    @functools.wraps(method)
+    def call(*args: Any, **kwargs: Any) -> _Question:
+        return _Question(method(*args, **kwargs))
+
+    # Mocks and frameworks must still take it for async.
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
+    else:
+        vars(call)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return cast("F", call)

@@ -1,0 +1,159 @@
+"""Ties a claim to a `with` block in a thread, or to an `async with` block in a task.
+
+Invariant: however a block is left, the first thing that happens is `Claim.end`. Waiting for the release
+comes after that, and may be interrupted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import time
+import weakref
+from typing import Any, Final
+
+from holdfast._process.home_loop import running_loop
+from holdfast.errors import ClientUnusableError
+from holdfast.patterns._locks.abandoned import collect_while_held
+from holdfast.patterns._locks.claims import Claim, Permits
+from holdfast.patterns._locks.leases import Lease
+from holdfast.patterns._outages.callers import Caller, finished
+
+GIVE_BACK_S: Final = 0.5
+"""How long a caller that is interrupted, or did not get the lock, waits for the release. That goes on."""
+
+
+class Block:
+    """What the blocks of threads and tasks share."""
+
+    def __init__(self, caller: Caller, permits: Permits) -> None:
+        self.claim = Claim(caller.cluster.client, permits)
+        self._caller = caller
+
+    def check(self) -> None:
+        """Raises LeaseLostError if the lease was lost, or has been given back."""
+        assert self.claim.lease is not None
+        self.claim.lease.check()
+
+    async def _given_back(self, problem: BaseException | None) -> None:
+        is_in_a_hurry = self.claim.lease is None or not isinstance(problem, Exception | None)
+        with contextlib.suppress(ClientUnusableError):
+            await self._caller.run(self.claim.given_back(GIVE_BACK_S if is_in_a_hurry else None))
+
+
+class ThreadBlock(Block):
+    """A thread cannot be cancelled, so it learns of a lost lease when it asks, or at the end."""
+
+    def enter(self, wait_s: float, *, in_generator: bool) -> Lease:
+        async def take() -> Lease:
+            lease = await self.claim.take(wait_s)
+            if in_generator:
+                collect_while_held(lease, lease._ttl_ms / 1000)
+            return lease
+
+        try:
+            return finished(self._caller.run(take()))
+        except BaseException as problem:
+            self.leave(problem)
+            raise
+
+    def leave(self, problem: BaseException | None) -> None:
+        self.claim.end()
+        if not sys.is_finalizing():  # a generator can be closed when the client's thread no longer runs
+            finished(self._given_back(problem))
+        if problem is None and self.claim.was_lost:
+            self.check()
+
+
+class TaskBlock(Block):
+    """Cancels its task when the lease is lost.
+
+    A block in an async generator outlives a task that is cancelled between two items, as that of a download
+    is: nothing closes the generator. So the claim also ends when the task ends by cancellation.
+
+    Attributes:
+        is_running: False while the task runs other code, which must not be cancelled.
+    """
+
+    def __init__(self, caller: Caller, permits: Permits) -> None:
+        super().__init__(caller, permits)
+        self.is_running = False
+        self._loop = asyncio.get_running_loop()
+        self._task: weakref.ref[asyncio.Task[Any]] | None = None  # its traceback could keep a generator alive
+        self._cancellations = 0  # that the task had before
+        self._has_cancelled = False
+
+    async def enter(self, wait_s: float) -> Lease:
+        try:
+            self.continue_here()
+            return await self._caller.run(self._take(wait_s))
+        except BaseException as problem:
+            await self.leave(problem)
+            raise
+
+    def continue_here(self) -> None:
+        """The block runs in the current task from now on."""
+        task = asyncio.current_task()
+        assert task is not None
+        if task is not self._holder():
+            self._forget_holder()
+            self._task, self._cancellations = weakref.ref(task), task.cancelling()
+            task.add_done_callback(self._on_holder_done)
+        self.is_running = True
+
+    async def leave(self, problem: BaseException | None) -> None:
+        self.claim.end()
+        self.is_running, holder = False, self._holder()
+        self._forget_holder()
+        is_only_ours = self._has_cancelled and holder is not None and holder.uncancel() <= self._cancellations
+        if running_loop() is self._loop:  # not so if the garbage collector closes a coroutine
+            await _despite_cancellation(asyncio.create_task(self._given_back(problem)))
+        was_interrupted = is_only_ours and isinstance(problem, asyncio.CancelledError)
+        if was_interrupted or (problem is None and self.claim.was_lost):
+            self.check()
+
+    async def _take(self, wait_s: float) -> Lease:
+        lease = await self.claim.take(wait_s, self._is_leaving)
+        lease._keeper.add_done_callback(self._on_lease_ended)
+        return lease
+
+    def _holder(self) -> asyncio.Task[Any] | None:
+        return self._task() if self._task else None
+
+    def _forget_holder(self) -> None:
+        if holder := self._holder():
+            holder.remove_done_callback(self._on_holder_done)
+        self._task = None
+
+    def _on_holder_done(self, holder: asyncio.Task[Any]) -> None:
+        if holder.cancelled():
+            self.claim.end()
+
+    def _is_leaving(self) -> bool:
+        """Whether the holder is cancelled, and can still leave the block while the client closes."""
+        holder = self._holder()
+        if holder is None or running_loop() is not self._loop or holder is asyncio.current_task():
+            return False
+        return holder.cancelling() > self._cancellations
+
+    def _on_lease_ended(self, _: object) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self.is_running and (holder := self._holder()):
+            self._has_cancelled = holder.cancel()
+
+
+async def _despite_cancellation(task: asyncio.Task[None]) -> None:
+    """Waits for the task, and puts off a cancellation for GIVE_BACK_S. anyio repeats one at every await."""
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        end = time.monotonic() + GIVE_BACK_S
+        while not task.done() and (left_s := end - time.monotonic()) > 0:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.wait([task], timeout=left_s)
+        task.cancel()
+        raise

@@ -1,0 +1,135 @@
+"""One caller's claim to a lock or permit, from its first attempt until it is given back.
+
+Invariant: after `end`, whatever the claim has taken is given back, also by an attempt whose answer is late or
+lost. `end` never waits and the work has a task of its own, so no cancellation of the caller can stop it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import random
+import socket
+from collections.abc import Callable
+from typing import NamedTuple
+
+from holdfast._process.home_loop import CLOSED
+from holdfast.client import Client
+from holdfast.errors import (
+    ClientUnusableError,
+    ConditionFailedError,
+    HoldfastError,
+    Reason,
+    RefusedError,
+    UnknownOutcomeError,
+)
+from holdfast.patterns._errors import LockTimeoutError
+from holdfast.patterns._locks.leases import Lease, check_never_evicts, pauses
+from holdfast.types import Level, PutResult, Reading
+
+
+class Permits(NamedTuple):
+    """The keys of a lock or semaphore."""
+
+    name: bytes
+    keys: list[bytes]
+    ttl_ms: int
+
+    async def read(self, client: Client) -> list[Reading]:
+        return await asyncio.gather(*(client.get(key, level=Level.LINEARIZABLE) for key in self.keys))
+
+
+class Claim:
+    """Any thread may create it and call `end`. Its coroutines run on the client's event loop.
+
+    Attributes:
+        was_lost: the lease had ended before the claim did.
+    """
+
+    def __init__(self, client: Client, permits: Permits) -> None:
+        if client._home.loop is None:
+            raise ClientUnusableError(Reason.STOPPED, CLOSED)
+        self.lease: Lease | None = None
+        self.was_lost = False
+        self._client, self._permits, self._loop = client, permits, client._home.loop
+        self._owner = f"{socket.gethostname()} pid {os.getpid()} {os.urandom(8).hex()}".encode()
+        self._in_doubt: dict[bytes, asyncio.Task[PutResult]] = {}  # attempts that may have taken their key
+        self._has_ended = False
+        self._giving_back: asyncio.Task[None] | None = None
+        self._given_back: asyncio.Future[None] = self._loop.create_future()
+
+    async def take(self, wait_s: float, is_leaving: Callable[[], bool] = lambda: False) -> Lease:
+        """Takes a permit. is_leaving: whether `end` will follow soon; a client that closes then waits."""
+        client, name = self._client, self._permits.name
+        client._home.finish_before_close(
+            self._given_back,
+            f"{name!r} may stay taken until its ttl ends",
+            only_if=lambda: (self._has_ended or is_leaving()) and not self._loop.is_closed(),
+        )
+        await check_never_evicts(client)
+        for pause in pauses(wait_s):
+            found = await self._permits.read(client)
+            if lease := await self._take_one(found):
+                return lease
+            await asyncio.sleep(pause)
+        holder = (found[0].value or b"others").decode(errors="replace")[:100]
+        raise LockTimeoutError(f"{name!r} was not free within {wait_s:g} s; it is held by {holder!r}")
+
+    async def _take_one(self, found: list[Reading]) -> Lease | None:
+        client, (_, keys, ttl_ms) = self._client, self._permits
+        free = [pair for pair in zip(keys, found, strict=True) if pair[1].value in (None, self._owner)]
+        # An earlier attempt may have taken a permit and lost the answer. Try that permit first.
+        for key, reading in sorted(free, key=lambda pair: (not pair[1], random.random())):
+            sent_ms, was_in_doubt = client._backend.clock_ms(), key in self._in_doubt
+            attempt = client.compare_and_set(key, reading.revision, self._owner, ttl_ms=ttl_ms)
+            self._in_doubt[key] = task = asyncio.create_task(attempt)
+            try:
+                taken = await asyncio.shield(task)
+            except RefusedError as refusal:
+                if not was_in_doubt:
+                    del self._in_doubt[key]
+                if isinstance(refusal, ConditionFailedError):
+                    continue
+                raise
+            except UnknownOutcomeError:
+                return None
+            if (lease := Lease(client, key, taken.revision, ttl_ms, sent_ms)).is_held:
+                self.lease = lease
+                del self._in_doubt[key]
+            return self.lease
+        return None
+
+    def end(self) -> None:
+        """Starts to give everything back. It takes no lock, so the garbage collector may call it."""
+        if self.lease is not None and not self.lease._is_given_up:
+            self.was_lost, self.lease._is_given_up = not self.lease.is_held, True
+        if self._giving_back is None:
+            self._has_ended = True
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._start_giving_back)
+
+    async def given_back(self, limit_s: float | None) -> None:
+        """Waits for what `end` has started."""
+        await asyncio.wait([self._given_back], timeout=limit_s)
+
+    def _start_giving_back(self) -> None:
+        if self._giving_back is None:
+            self._giving_back = asyncio.create_task(self._give_back())
+            self._giving_back.add_done_callback(lambda _: self._given_back.set_result(None))
+
+    async def _give_back(self) -> None:
+        """If the cluster does not answer, the keys expire."""
+        client = self._client
+        if (lease := self.lease) is not None:
+            lease._keeper.cancel()
+            try:
+                await client.delete(lease._key, if_revision=lease.token)
+            except HoldfastError as problem:
+                self.was_lost |= isinstance(problem, ConditionFailedError)
+        await asyncio.gather(*self._in_doubt.values(), return_exceptions=True)
+        for key in self._in_doubt:
+            with contextlib.suppress(HoldfastError):
+                found = await client.get(key, level=Level.LINEARIZABLE)
+                if found.value == self._owner:
+                    await client.delete(key, if_revision=found.revision)

@@ -1,0 +1,89 @@
+"""A lease is a key with a time to live, which the holder of a lock or permit renews.
+
+Invariant: a holder gives up its lease a tenth of the time to live before the cluster expires it. It counts
+from before it sent the request, on a clock that also runs while the machine sleeps.
+
+A holder can be paused at any point, so a lease alone cannot protect a write. The fencing token does that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+from holdfast.patterns._errors import LeaseLostError, NamespaceEvictsError
+
+SAFE_SHARE: Final = 0.9
+RENEW_S_MAX: Final = 2.5
+"""Also with a long time to live: a holder soon learns that a recovery or restore has ended its lease."""
+PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
+
+
+def pauses(seconds: float) -> Iterator[float]:
+    """Yields a growing pause for each attempt, until `seconds` have passed. The last pause is 0."""
+    end, pause = time.monotonic() + seconds, PAUSE_S_MIN
+    while (left := end - time.monotonic()) > 0:
+        yield min(left, pause * random.uniform(0.5, 1))
+        pause = min(1.5 * pause, PAUSE_S_MAX)
+    yield 0.0
+
+
+async def renew(client: Client, key: bytes, revision: int, ttl_ms: int) -> bool:
+    """Restarts the time to live of a lease. Returns False if the lease has ended."""
+    return (await client.txn([Compare.revision(key, revision)], [Step.touch(key, ttl_ms=ttl_ms)])).succeeded
+
+
+async def check_never_evicts(client: Client) -> None:
+    client._home.check()
+    if await client._backend.evicts(client.namespace, client.timeout_s):
+        raise NamespaceEvictsError(
+            f"namespace {client.namespace!r} evicts keys, so it could lose a lock or a count: connect to"
+            " one made by `holdfast namespace create NAME --noevict`"
+        )
+
+
+class Lease:
+    """A lock or permit that is held.
+
+    Attributes:
+        token: the fencing token. Every later holder of the same lock or permit has a greater one.
+        fence: a condition for `txn` that holds only while the lease does. The keys must be in its unit.
+    """
+
+    def __init__(self, client: Client, key: bytes, token: int, ttl_ms: int, sent_ms: float) -> None:
+        self.token = token
+        self.fence = Compare.revision(key, token)
+        self._client, self._key, self._ttl_ms = client, key, ttl_ms
+        self._until_ms = sent_ms + SAFE_SHARE * ttl_ms
+        self._is_given_up = False  # any thread may set it
+        self._keeper = asyncio.create_task(self._keep())
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is still valid. Once false, it stays false."""
+        return self._left_s() > 0 and not (self._is_given_up or self._client._home.is_closed)
+
+    def check(self) -> None:
+        """Raises LeaseLostError unless the lease is held."""
+        if not self.is_held:
+            raise LeaseLostError(f"the lease of {self._key!r} has ended: another holder may be at work")
+
+    def _left_s(self) -> float:
+        return (self._until_ms - self._client._backend.clock_ms()) / 1000
+
+    async def _keep(self) -> None:
+        """Renews the lease until it ends."""
+        while self.is_held:
+            await asyncio.sleep(min(self._left_s() / 4, RENEW_S_MAX))
+            sent_ms = self._client._backend.clock_ms()
+            with contextlib.suppress(HoldfastError, TimeoutError):
+                async with asyncio.timeout(self._left_s()):
+                    is_ours = self.is_held and await renew(self._client, self._key, self.token, self._ttl_ms)
+                self._until_ms = sent_ms + SAFE_SHARE * self._ttl_ms if is_ours and self.is_held else 0.0

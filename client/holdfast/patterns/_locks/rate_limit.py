@@ -1,0 +1,190 @@
+"""Exact rate limits: a replicated counter for each limit, key and window.
+
+A counter's name is the prefix, the key and a digest of the limit. The digest comes last, so that rights and
+units apply to the name as they do to prefix and key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import inspect
+from collections.abc import Coroutine
+from typing import Any, NamedTuple, TypeVar
+
+from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast._shared.protocol.arguments import INT64_MAX
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
+from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
+from holdfast.patterns._locks.awaited import must_be_awaited
+from holdfast.patterns._locks.leases import check_never_evicts
+from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, finished
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, is_outage, log
+from holdfast.types import Level, Outcome
+
+T = TypeVar("T")
+
+
+class Decision(NamedTuple):
+    """True if the request is allowed; `retry_after_s` is then 0. `remaining` is for this window."""
+
+    allowed: bool
+    remaining: int
+    retry_after_s: float
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+    @property
+    def failed_open(self) -> bool:
+        """Whether the request is allowed only because the cluster could not decide."""
+        return isinstance(self, _FailedOpen)
+
+
+class _FailedOpen(Decision):
+    """A fourth field would break programs that unpack a decision."""
+
+    __slots__ = ()
+
+
+class _RateLimit:
+    """What the async and the blocking form share."""
+
+    _blocks = False
+
+    def __init__(
+        self,
+        client: AnyClient,
+        *,
+        prefix: str | bytes,
+        limit: int,
+        per: Seconds,
+        fail_open: bool = False,
+        cache_timeout: Seconds = CACHE_TIMEOUT_S,
+    ) -> None:
+        check_client(client, blocks=self._blocks)
+        if not isinstance(fail_open, bool):
+            raise wrong_type("fail_open", "True or False", fail_open)
+        self._client, self._fails_open = client, fail_open
+        self._prefix = name_of(prefix, "prefix")
+        self._limit = count(limit, "limit", INT64_MAX)
+        self._per_ms = duration_ms(per, "per")
+        self._timeout_s = duration_ms(cache_timeout, "cache_timeout") / 1000
+        # The length of the prefix keeps "a/" with "b1" apart from "a/b" with "1".
+        identity = b"%d %d %d" % (len(self._prefix), self._limit, self._per_ms)
+        self._suffix = b"#" + hashlib.sha256(identity).hexdigest()[:16].encode()
+        self._has_warned = False
+
+    async def _take(self, key: Key, cost: int) -> Decision:
+        name, cost = full_key(self._prefix, key) + self._suffix, count(cost, "cost", self._limit)
+        try:
+            caller = caller_of(self._client, blocks=self._blocks)
+            decision = await caller.run(self._decide(caller.cluster, name, cost))
+        except HoldfastError as problem:
+            if not (self._fails_open and is_outage(problem)) or problem.reason is Reason.WRONG_TYPE:
+                raise
+            if not self._has_warned:
+                log.warning("the rate limit at %r lets requests pass uncounted (%s)", self._prefix, problem)
+            self._has_warned = True
+            return _FailedOpen(True, self._limit - cost, 0.0)
+        self._has_warned = False
+        return decision
+
+    async def _reset(self, key: Key) -> None:
+        name, caller = (
+            full_key(self._prefix, key) + self._suffix,
+            caller_of(self._client, blocks=self._blocks),
+        )
+        cluster = caller.cluster
+        await caller.call(lambda: self._answer(cluster, name, cluster.client.delete(name), insists=True))
+
+    # ---- on the client's event loop ----
+
+    async def _decide(self, cluster: Cluster, name: bytes, cost: int) -> Decision:
+        client, insists = cluster.client, not self._fails_open
+
+        async def increment() -> int:
+            # The check goes on if this is given up: the client remembers its result for the next request.
+            await asyncio.shield(cluster.shards.start(check_never_evicts(client)))
+            return (await client.increment(name, cost, maximum=self._limit, ttl_ms=self._per_ms)).value
+
+        try:
+            used = await self._answer(cluster, name, increment(), insists=insists)
+        except ConditionFailedError:
+            return await self._refusal(cluster, name)
+        return Decision(True, self._limit - used, 0.0)
+
+    async def _refusal(self, cluster: Cluster, name: bytes) -> Decision:
+        """The request stays refused if the details cannot be read."""
+        reading = cluster.client.get(name, level=Level.LINEARIZABLE)
+        try:
+            found = await self._answer(cluster, name, reading, insists=not self._fails_open)
+        except HoldfastError as problem:
+            if not is_outage(problem):
+                raise
+            return Decision(False, 0, self._per_ms / 1000)
+        return Decision(False, max(0, self._limit - int(found.value or 0)), max(1, found.ttl_ms) / 1000)
+
+    async def _answer(
+        self, cluster: Cluster, name: bytes, work: Coroutine[Any, Any, T], *, insists: bool
+    ) -> T:
+        """Runs `work` until the counter's shard counts as down. insists: also wait for an election."""
+        shards = cluster.shards
+        task = shards.start(work)
+        try:
+            if not await shards.wait(name, task, self._timeout_s, is_write=True) and insists:
+                await shards.insist(name, task)
+            if task.done() and not task.cancelled():
+                return task.result()
+            # For a shard that is known to be down nothing has waited, so nothing was sent.
+            has_begun = inspect.getcoroutinestate(work) != inspect.CORO_CREATED
+            raise error(
+                Reason.STOPPED if task.cancelled() else Reason.NO_QUORUM,
+                f"the cluster does not answer for the rate limit at {self._prefix!r}",
+                outcome=Outcome.UNKNOWN if has_begun else Outcome.REFUSED,
+            )
+        finally:
+            task.cancel()
+
+
+class RateLimit(_RateLimit):
+    """Allows `limit` requests in `per` seconds for each key, over all processes, also when nodes fail.
+
+    A window begins with the first request after the previous one has ended. Limits share their counters only
+    if `prefix`, `limit` and `per` are all the same.
+
+    Args:
+        client: any client of a namespace that never evicts, or a function that returns that of the process.
+        prefix: the prefix of its keys in the cluster.
+        limit: the requests in a window.
+        per: the length of a window.
+        fail_open: while the cluster cannot decide, requests are allowed; see `Decision.failed_open`.
+        cache_timeout: a shard that answers nothing for this long counts as down until it does.
+    """
+
+    @must_be_awaited
+    async def take(self, key: Key = "", cost: int = 1) -> Decision:
+        """Counts a request if the limit allows it.
+
+        Without `fail_open` it waits for an election, and raises HoldfastError if the cluster cannot decide.
+        """
+        return await self._take(key, cost)
+
+    async def reset(self, key: Key = "") -> None:
+        """Ends the key's window. Raises HoldfastError if the cluster cannot, also with `fail_open`."""
+        await self._reset(key)
+
+
+class BlockingRateLimit(_RateLimit):
+    """As `RateLimit`, with a blocking client. Any number of threads may use it."""
+
+    _blocks = True
+
+    def take(self, key: Key = "", cost: int = 1) -> Decision:
+        """See `RateLimit.take`."""
+        return finished(self._take(key, cost))
+
+    def reset(self, key: Key = "") -> None:
+        """See `RateLimit.reset`."""
+        finished(self._reset(key))
