@@ -9,6 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -26,6 +27,9 @@ from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
 P = ParamSpec("P")
 T = TypeVar("T")
 Version = int | None
+
+# The session that `cached_db` is loading from the database. Requests may share a backend object.
+_missed: ContextVar[bytes | None] = ContextVar("holdfast_missed_session", default=None)
 
 
 def _both(
@@ -61,7 +65,6 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         if isinstance(params.get("TIMEOUT"), float):  # Django drops the fraction
             self.default_timeout = params["TIMEOUT"]
         self._alias = alias_of(options_of(location, params.get("OPTIONS", {})), str(self.key_prefix))
-        self._missed: bytes | None = None  # the session that `cached_db` is loading from the database
 
     @property
     def client(self) -> BlockingClient:
@@ -100,7 +103,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def _noted(self, operations: Operations, name: bytes, value: Any) -> Any:
         if operations is self._alias.copies:
-            self._missed = name if value is None else None
+            _missed.set(name if value is None else None)
         return value
 
     async def _has_key(self, caller: Caller, key: Any, version: Version = None) -> bool:
@@ -152,8 +155,8 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         (operations, name), ttl_ms = self._place(key, version), self._ttl_ms(timeout)
         if nx:
             return await operations.add(caller, name, value, ttl_ms)
-        if name == self._missed:
-            self._missed = None
+        if name == _missed.get():
+            _missed.set(None)
             return await self._alias.copies.fill(caller, name, value, ttl_ms)
         return not await operations.set(caller, {name: value}, ttl_ms)
 

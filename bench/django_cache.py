@@ -1,0 +1,89 @@
+"""Compares a hit of the Django backend with one of django-redis: `python -m bench.django_cache`.
+
+The backends take turns, and each round gives one ratio. CPU time is that of this process, with all threads.
+"""
+
+from __future__ import annotations
+
+import pickle
+import statistics
+import tempfile
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from django.conf import settings
+from django.core.cache import caches
+from django.utils.connection import ConnectionProxy
+from holdfast import Level
+
+from bench.bench import Bench
+
+ROUNDS, CALLS = 21, 500
+VALUE = {"id": 17, "name": "lamp", "price": 1990, "text": "x" * 200}
+
+
+def hit_us(get: Callable[[str], object], calls: int) -> tuple[float, float]:
+    """Wall time and CPU time."""
+    wall, cpu = time.perf_counter(), time.process_time()
+    for _ in range(calls):
+        assert get("product:17") is not None
+    return (time.perf_counter() - wall) / calls * 1e6, (time.process_time() - cpu) / calls * 1e6
+
+
+def compare(cache_of: Callable[[str], object]) -> None:
+    def measured(alias: str) -> tuple[float, float]:
+        cache = cache_of(alias)
+        return hit_us(lambda key: cache.get(key), CALLS * (10 if alias == "near" else 1))  # noqa: PLW0108
+
+    rounds = [{alias: measured(alias) for alias in settings.CACHES} for _ in range(ROUNDS)]
+    for alias in settings.CACHES:
+        figures = []
+        for kind, name in enumerate(("wall", "CPU")):
+            us = statistics.median(each[alias][kind] for each in rounds)
+            ratio = statistics.median(each[alias][kind] / each["django-redis"][kind] for each in rounds)
+            figures.append(f"{name} {us:6.1f} us, x{ratio:.3f}")
+        print(f"{alias:13}", "; ".join(figures))
+
+
+def profile(cache) -> None:
+    cache.client.put("product:17", pickle.dumps(VALUE))
+    ways = {"backend": cache.get} | {
+        level.name: partial(cache.client.get, level=level) for level in (Level.LINEARIZABLE, Level.ANY)
+    }
+    rounds = [[hit_us(get, CALLS) for get in ways.values()] for _ in range(ROUNDS)]
+    for name, samples in zip(ways, zip(*rounds, strict=True), strict=True):
+        wall, cpu = map(statistics.median, zip(*samples, strict=True))
+        print(f"{name:13} wall {wall:6.1f} us; CPU {cpu:6.1f} us")
+
+
+def main() -> None:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        (bench := Bench(Path(folder))).ours() as side,
+        bench.redis() as redis,
+    ):
+        ours = {"BACKEND": "holdfast.django.HoldfastCache", "LOCATION": side.endpoints}
+        settings.configure(
+            CACHES={
+                "django-redis": {
+                    "BACKEND": "django_redis.cache.RedisCache",
+                    "LOCATION": f"redis://127.0.0.1:{redis._ports[0]}",
+                },
+                "holdfast": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5}},
+                "near": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5, "NEAR_CACHE_MS": 1000}},
+            }
+        )
+        for cache in caches.all():
+            cache.set("product:17", VALUE, None)
+        print("--- the backend object")
+        compare(caches.__getitem__)
+        print("--- through `django.core.cache.cache`, which looks the backend up for each call")
+        compare(lambda alias: ConnectionProxy(caches, alias))
+        print("--- the backend beside the SDK's own reads; only at level ANY, the node asks no other")
+        profile(caches["holdfast"])
+
+
+if __name__ == "__main__":
+    main()
