@@ -5,7 +5,7 @@ The backends take turns, and each round gives one ratio. CPU time is that of thi
 
 from __future__ import annotations
 
-import pickle
+import json
 import statistics
 import tempfile
 import time
@@ -48,7 +48,7 @@ def compare(cache_of: Callable[[str], object]) -> None:
 
 
 def profile(cache) -> None:
-    cache.client.put("product:17", pickle.dumps(VALUE))
+    cache.client.put("product:17", json.dumps(VALUE))
     ways = {"backend": cache.get} | {
         level.name: partial(cache.client.get, level=level) for level in (Level.LINEARIZABLE, Level.ANY)
     }

@@ -44,6 +44,7 @@ MAY_CALL = {
 NEVER_IMPORTED = {"pickle", "cPickle", "dill", "marshal", "shelve", "multiprocessing"}
 # The serializer PICKLE, which users must choose, and its test.
 MAY_PICKLE = {
+    "client/holdfast/django/_values.py",  # the format of Django's backends
     "client/holdfast/patterns/_values/serializers.py",
     "tests/unit/holdfast/patterns/_values/test_codec.py",
 }

@@ -55,12 +55,14 @@ class Changes:
     Attributes:
         added: keys that it has taken with `add`. Their delete releases a lock, so it is not repeated.
         ranges: prefixes that it has deleted.
+        refilled: keys that it has deleted and set again before its first write, so with the old row.
     """
 
     def __init__(self) -> None:
         self.by_key: dict[bytes, Change] = {}
         self.added: set[bytes] = set()
         self.ranges: set[bytes] = set()
+        self.refilled: set[bytes] = set()
         self._bytes = 0
 
     def put(self, key: bytes, change: Change) -> None:
@@ -81,7 +83,7 @@ class Changes:
 
     async def commit(self, cluster: Cluster, store: Store, valid_after_ms: float) -> None:
         """Runs on the client's event loop. Values from before that time are deleted instead of stored."""
-        ranges, deleted, writes = tuple(self.ranges), set(), []
+        ranges, deleted, writes = tuple(self.ranges), self.refilled - self.by_key.keys(), []
         for key, change in self.by_key.items():
             if change.mark and change.at_ms > valid_after_ms and (data := change.current) is not None:
                 mark = 0 if key.startswith(ranges) else change.mark
@@ -132,7 +134,9 @@ class Transactions:
 
         def commit() -> None:
             valid_after_ms = transaction.undone_ms if transaction.is_committed else math.inf
-            if changes.by_key or changes.ranges:
+            if not transaction.has_written:
+                changes.ranges, changes.refilled = set(), set()
+            if changes.by_key or changes.ranges or changes.refilled:
                 from_anywhere(cluster, partial(changes.commit, cluster, self._store, valid_after_ms))
 
         transaction.add(Invalidation(changes.by_key.__contains__, commit, elapsed_ms()))

@@ -82,8 +82,9 @@ class Operations:
                 self.transactions.hold(written[0], key, Change(data, mark, elapsed_ms(), ttl_ms))
             return [key for key, mark in zip(stored, marks, strict=True) if not mark]
         for changes in self.transactions.known():
-            for key in stored:
+            for key in stored.keys() & changes.by_key.keys():
                 changes.forget(key)
+                changes.refilled.add(key)
         sets = (partial(store.set, cluster, key, data, ttl_ms) for key, data in stored.items())
         outcomes = await caller.run(together(sets))
         return [key for key, is_stored in zip(stored, outcomes, strict=True) if not is_stored]

@@ -118,3 +118,15 @@ def test_an_alias_can_ignore_transactions(site, atomic):
     with atomic():
         cache.set("progress", 50)
         assert elsewhere(cache.get, "progress") == 50
+
+
+@pytest.mark.parametrize("drop", [lambda cache: cache.delete("price"), lambda cache: cache.clear()])
+@pytest.mark.parametrize(("statement", "price"), [(READ, 10), (WRITE, None)])
+def test_a_set_between_a_delete_and_a_write_does_not_stay(cache, atomic, run, drop, statement, price):  # noqa: F811
+    """It has the old row. Without a write it stays, as with other backends."""
+    with atomic(READ):
+        drop(cache)
+        cache.set("price", 10)
+        run(statement)
+        assert cache.get("price") == 10
+    assert cache.get("price") == price
