@@ -251,25 +251,27 @@ class Cached(Generic[K, V]):
         return found
 
     async def _uncached(self, wanted: list[Wanted], loader: Loader) -> dict[bytes, Fetched[V]]:
-        found: dict[bytes, Fetched[Any]] = {}
-        for some in [wanted] if loader.kind == "keys" else ([each] for each in wanted):
-            try:
-                call = partial(loader.call, some)
-                is_direct = self._blocks or is_async(loader.function)
-                result = call() if is_direct else await call_in_thread(call, self._settings.cleanup)
-                if inspect.isawaitable(result):
-                    result = await (self._caller().call(lambda: result) if self._blocks else result)  # noqa: B023
-                values = loader.values_of(result, some, self._settings.prefix)
-            except Exception as problem:
-                if (answer := loader.answer_to(problem, some[0].key, self._settings)) in (None, problem):
-                    raise
-                raise answer from problem
-            found |= {
-                each.key: Fetched(value, "loader", 0.0, False)
-                for each, value in zip(some, values, strict=True)
-            }
-        self.counts.update(loader=len(found), loads=len(found), not_stored=len(found))
-        return found
+        batches = [wanted] if loader.kind == "keys" else [[each] for each in wanted]
+        values = [value for batch in batches for value in await self._load_directly(batch, loader)]
+        self.counts.update(loader=len(values), loads=len(values), not_stored=len(values))
+        return {
+            each.key: Fetched(value, "loader", 0.0, False) for each, value in zip(wanted, values, strict=True)
+        }
+
+    async def _load_directly(self, wanted: list[Wanted], loader: Loader) -> list[Any]:
+        try:
+            if self._blocks or is_async(loader.function):
+                result = loader.call(wanted)
+            else:
+                result = await call_in_thread(partial(loader.call, wanted), self._settings.cleanup)
+            if inspect.isawaitable(pending := result):
+                result = await (self._caller().call(lambda: pending) if self._blocks else pending)
+            return loader.values_of(result, wanted, self._settings.prefix)
+        except Exception as problem:
+            answer = loader.answer_to(problem, wanted[0].key, self._settings)
+            if answer is None or answer is problem:
+                raise
+            raise answer from problem
 
     async def settled(self) -> None:
         """For tests: waits for refreshes, and up to the client's timeout for the end of an outage."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Coroutine
@@ -124,17 +125,17 @@ class Filler:
         if pending is None:
             return
         if is_thread:  # a plain function has returned a coroutine
-            pack(await caller.run(self._awaited(pending, turn, wanted[0].key)))
+            pack(await caller.run(self._awaited(pending, turn, loader)))
             return
         try:
-            pack(await self._awaited(pending, turn, wanted[0].key))
+            pack(await self._awaited(pending, turn, loader))
         finally:
             if turn.is_refresh and cleanup is not None:
                 with logged_cleanup():
                     if inspect.isawaitable(cleaning := cleanup()):
                         await cleaning
 
-    async def _awaited(self, pending: Awaitable[Any], turn: Turn, key: bytes) -> Any:
+    async def _awaited(self, pending: Awaitable[Any], turn: Turn, loader: Loader) -> Any:
         if turn.is_left:
             getattr(pending, "close", lambda: None)()
             raise asyncio.CancelledError
@@ -144,7 +145,13 @@ class Filler:
                 return await pending
         except TimeoutError:
             if limit.expired():
-                raise self._late(key) from None
+                raise self._late(turn.mine[0].wanted.key) from None
             raise
+        except asyncio.CancelledError as problem:
+            task = asyncio.current_task()
+            if loader.kind == "call" or (task and task.cancelling()):
+                raise
+            # Something that `load` has awaited was cancelled, not its caller. So it is an ordinary failure.
+            raise concurrent.futures.CancelledError from problem
         finally:
             turn.is_awaiting = False

@@ -18,6 +18,7 @@ import contextlib
 import math
 from collections import Counter
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final
 
 from holdfast._process.elapsed import elapsed_ms
@@ -25,7 +26,7 @@ from holdfast._shared.cached_values import LOADING
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.patterns._cache import markers, tags
 from holdfast.patterns._cache.markers import CLAIM_MS, PLACEHOLDER_MS
-from holdfast.patterns._cache.settings import WAIT_S, Settings
+from holdfast.patterns._cache.settings import Settings
 from holdfast.patterns._cache.source import Source, is_failure
 from holdfast.patterns._cache.turns import Shared, Ticket, Turn
 from holdfast.patterns._errors import LoadError, LoadTimeoutError
@@ -33,7 +34,7 @@ from holdfast.patterns._locks.leases import pauses, renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import is_outage, log
-from holdfast.types import Level
+from holdfast.types import Level, Reading
 
 # Loads that end without a value would make callers queue up, each for all before it. So a caller stops
 # waiting for other processes after this many, and for this process after one more.
@@ -57,7 +58,7 @@ class Loads:
         self._cluster, self._client, self._shards = cluster, cluster.client, cluster.shards
         self._settings, self._counts = settings, counts
         self._ages = markers.Ages()
-        self._running: dict[bytes, Ticket] = {}
+        self._running: dict[bytes, tuple[Turn, Ticket]] = {}
         self._polls: dict[bytes, asyncio.Task[Shared | None]] = {}
         self._is_full = False
 
@@ -78,10 +79,13 @@ class Loads:
 
     def _load_of_another(self, turn: Turn, ticket: Ticket) -> asyncio.Future[Shared | None] | None:
         key = ticket.wanted.key
-        running = self._running.get(key)
-        if running is not None and turn.attempt <= ATTEMPTS_MAX:
-            hangs = turn.is_overdue and elapsed_ms() - running.started_ms > 1000 * WAIT_S / 2
+        if key in self._running and turn.attempt <= ATTEMPTS_MAX:
+            other, running = self._running[key]
+            hangs = turn.is_overdue and elapsed_ms() - running.started_ms > 1000 * self._settings.wait_s / 2
             if not hangs:
+                if not turn.needs_slot:  # the slot that the other waits for may be this caller's
+                    other.needs_slot = False
+                    self.source.slots.let_in(other)
                 return running.done
         if markers.is_claim(ticket.seen) and _waits_for_processes(turn):
             return self._poll(key)
@@ -94,7 +98,7 @@ class Loads:
             ticket.unchanged_ms = self._ages.read(key, seen, PLACEHOLDER_MS)
         if turn.since_ms >= ticket.unchanged_ms:
             ticket.done, ticket.started_ms = asyncio.get_running_loop().create_future(), elapsed_ms()
-            self._running[key] = ticket
+            self._running[key] = turn, ticket
 
     async def _prepare_tags(self, turn: Turn) -> None:
         tagged = [ticket for ticket in turn.mine if ticket.wanted.tags and ticket.seen is not None]
@@ -123,35 +127,40 @@ class Loads:
                 task.result()
 
     async def _mark(self, turn: Turn, ticket: Ticket) -> None:
-        key, seen, is_too_old = ticket.wanted.key, ticket.seen, ticket.done is None
+        key, seen = ticket.wanted.key, ticket.seen
         assert seen is not None
         try:
             if markers.is_claim(seen):  # the caller has stopped waiting for it; the first value wins
                 ticket.mark, ticket.unchanged_ms = seen.revision, elapsed_ms()
-                return
-            if not markers.is_placeholder(seen):
-                ttl_ms = PLACEHOLDER_MS if is_too_old else CLAIM_MS
-                mark = (
-                    await self._client.compare_and_set(key, seen.revision, LOADING, ttl_ms=ttl_ms)
-                ).revision
-                ticket.unchanged_ms = self._ages.saw(key, mark) if is_too_old else elapsed_ms()
-            else:  # its revision stays, so a load that is late can still store its value
-                is_there = is_too_old or await renew(self._client, key, seen.revision, CLAIM_MS)
-                mark = seen.revision if is_there else 0
-        except ConditionFailedError:
-            mark = 0
+            elif ticket.done is not None:
+                await self._claim_key(turn, ticket, seen)
+            elif not markers.is_placeholder(seen):  # its transaction is too old; the next one can store
+                self._ages.saw(key, await self._write_marker(key, seen, PLACEHOLDER_MS))
         except HoldfastError as problem:
             self._not_taken(key, problem)
-            return
-        if mark and is_too_old:
-            return
-        if turn.is_marking and mark:
+
+    async def _write_marker(self, key: bytes, seen: Reading, ttl_ms: int) -> int:
+        """Its revision. 0: the key has changed."""
+        try:
+            return (await self._client.compare_and_set(key, seen.revision, LOADING, ttl_ms=ttl_ms)).revision
+        except ConditionFailedError:
+            return 0
+
+    async def _claim_key(self, turn: Turn, ticket: Ticket, seen: Reading) -> None:
+        key = ticket.wanted.key
+        if markers.is_placeholder(seen):  # its revision stays, so a load that is late can still store
+            mark = seen.revision if await renew(self._client, key, seen.revision, CLAIM_MS) else 0
+        else:
+            mark = await self._write_marker(key, seen, CLAIM_MS)
+            ticket.unchanged_ms = elapsed_ms()
+        if not turn.is_marking:  # the load has begun without it
+            if mark:
+                await self._client.delete(key, if_revision=mark)
+        elif mark:
             ticket.mark, ticket.claim = mark, (key, mark)
-        elif turn.is_marking and _waits_for_processes(turn):  # another one was faster
+        elif _waits_for_processes(turn):  # another one was faster
             ticket.awaited = self._poll(key)
             ticket.awaited.add_done_callback(lambda _: self._share(ticket, None))
-        elif mark:  # the load has begun without it
-            await self._client.delete(key, if_revision=mark)
 
     async def _admit(self, turn: Turn) -> None:
         if not turn.mine:
@@ -159,11 +168,9 @@ class Loads:
         key = turn.mine[0].wanted.key
         if any(ticket.claim for ticket in turn.mine):
             turn.renewer = self._shards.start_chore(self._renew(turn))
-        if turn.needs_slot and self.source.slots is not None:
-            turn.has_slot = await self.source.take_slot()
-            if not turn.has_slot:
-                message = f"the load of {key!r} waited {self.source.slot_wait_s:g} s for others"
-                raise LoadTimeoutError(f"{message}: see `concurrency`")
+        if turn.needs_slot and not await self.source.slots.take(turn):
+            message = f"the load of {key!r} waited {self.source.slots.wait_s:g} s for others"
+            raise LoadTimeoutError(f"{message}: see `concurrency`")
         self.source.admit(key)
         turn.began_ms = elapsed_ms()
 
@@ -201,7 +208,7 @@ class Loads:
         """Ends when no other process claims the key. All callers of this process share it."""
 
         async def poll() -> Shared | None:
-            for pause in pauses(WAIT_S):
+            for pause in pauses(self._settings.wait_s):
                 if not markers.is_claim(await Caller(self._cluster).read(key, None, self._settings.limit_s)):
                     break
                 await asyncio.sleep(pause)
@@ -221,7 +228,7 @@ class Loads:
                 ticket.shared = awaited.result()
 
     def _share(self, ticket: Ticket, result: Shared | None) -> None:
-        if self._running.get(ticket.wanted.key) is ticket:
+        if ticket in self._running.get(ticket.wanted.key, ()):
             del self._running[ticket.wanted.key]
         if ticket.done is not None and not ticket.done.done():
             ticket.done.set_result(result)
@@ -246,8 +253,7 @@ class Loads:
         turn.is_ended, turn.is_marking = True, False
         if turn.renewer is not None:
             turn.renewer.cancel()
-        if turn.has_slot and self.source.slots is not None:
-            self.source.slots.release()
+        self.source.slots.release(turn)
         if turn.problem is not None and is_failure(turn.problem, self._settings):
             self._failed(turn, turn.problem)
         elif turn.is_loaded or turn.problem is not None:
@@ -257,9 +263,10 @@ class Loads:
         for ticket in turn.mine:
             if ticket.mark:
                 storing[ticket] = self._start(self._store(turn, ticket), ticket)
+                storing[ticket].add_done_callback(partial(self._share_result, turn, ticket))
             else:
                 self._left_out(turn, ticket)
-                self._share(ticket, self._result(turn, ticket))
+                self._share_result(turn, ticket)
         return storing
 
     async def finish(self, turn: Turn) -> None:
@@ -269,7 +276,7 @@ class Loads:
             await self._wait_for(storing)
         finally:
             for ticket in storing:
-                self._share(ticket, self._result(turn, ticket))
+                self._share_result(turn, ticket)
 
     def _failed(self, turn: Turn, problem: Exception) -> None:
         self._counts["failures"] += 1
@@ -280,50 +287,51 @@ class Loads:
         if not turn.is_private and self._shards.is_down(ticket.wanted.key):
             self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
 
-    def _result(self, turn: Turn, ticket: Ticket) -> Shared | None:
+    def _share_result(self, turn: Turn, ticket: Ticket, _: object = None) -> None:
         found = ticket.entry if turn.is_loaded else turn.answer
         if found is None or turn.is_private:
-            return None
-        follows_marker = ticket.mark and not ticket.tags and turn.since_ms >= ticket.unchanged_ms
-        return Shared(found, min(turn.began_ms, turn.since_ms), ticket.mark if follows_marker else -1)
+            self._share(ticket, None)
+            return
+        read_ms = min(turn.began_ms, turn.since_ms)
+        if ticket.mark and not ticket.tags and turn.since_ms >= ticket.unchanged_ms:
+            self._share(ticket, Shared(found, ticket.stored_ms or read_ms, ticket.mark))
+        else:
+            self._share(ticket, Shared(found, read_ms))
 
     async def _store(self, turn: Turn, ticket: Ticket) -> None:
-        key, result = ticket.wanted.key, self._result(turn, ticket)
-        is_too_old = turn.since_ms < max(ticket.unchanged_ms, ticket.tags_ms)
-        is_usable = turn.is_loaded and not (turn.is_private or self._cluster.invalidations.covers(key))
-        is_stored = False
+        """Stores the value if it may. Otherwise it leaves neither a claim nor a value known to be old."""
+        key = ticket.wanted.key
+        is_committed = turn.is_loaded and not (turn.is_private or self._cluster.invalidations.covers(key))
+        is_current = is_committed and turn.since_ms >= max(ticket.unchanged_ms, ticket.tags_ms)
         try:
-            if is_usable and not is_too_old and ticket.entry is not None and ticket.ttl_ms:
-                sent_ms = elapsed_ms()
-                is_stored = await self._put(key, ticket.mark, ticket.entry.packed(), ticket.ttl_ms)
-                if is_stored and result is not None and not ticket.tags:
-                    result = result._replace(current_ms=sent_ms)
-            elif not turn.is_refresh:
-                if ticket.claim and is_usable and is_too_old:
-                    await renew(self._client, key, ticket.mark, markers.placeholder_ms(ticket.unchanged_ms))
-                    self._ages.saw(key, ticket.mark)
-                elif ticket.claim:
+            if is_current and ticket.ttl_ms:
+                await self._put(ticket)
+            elif turn.is_refresh:
+                if is_current or isinstance(turn.problem, self._settings.passes):
                     await self._client.delete(key, if_revision=ticket.mark)
-            elif (is_usable and not is_too_old) or isinstance(turn.problem, self._settings.passes):
-                await self._client.delete(key, if_revision=ticket.mark)  # the old value must not stay
+            elif ticket.claim and is_committed and not is_current:  # the next transaction can store
+                await renew(self._client, key, ticket.mark, markers.placeholder_ms(ticket.unchanged_ms))
+                self._ages.saw(key, ticket.mark)
+            elif ticket.claim:
+                await self._client.delete(key, if_revision=ticket.mark)
         finally:
-            if not is_stored:
+            if ticket.stored_ms is None:
                 self._left_out(turn, ticket)
-            self._share(ticket, result)
 
-    async def _put(self, key: bytes, mark: int, data: bytes, ttl_ms: int) -> bool:
+    async def _put(self, ticket: Ticket) -> None:
+        assert ticket.entry is not None
+        key, sent_ms = ticket.wanted.key, elapsed_ms()
         try:
-            await self._client.compare_and_set(key, mark, data, ttl_ms=ttl_ms)
+            await self._client.compare_and_set(key, ticket.mark, ticket.entry.packed(), ttl_ms=ticket.ttl_ms)
         except ConditionFailedError:
-            return False
+            return
         except HoldfastError as problem:
             self._not_taken(key, problem)
-            if problem.reason is Reason.OUT_OF_SPACE:  # others must not wait for the marker
-                await self._client.delete(key, if_revision=mark)
-            return False
+            if ticket.claim == (key, ticket.mark) or problem.reason is Reason.OUT_OF_SPACE:
+                await self._client.delete(key, if_revision=ticket.mark)  # others must not wait for it
+            return
         self._cluster.invalidations.written(key)
-        self._is_full = False
-        return True
+        ticket.stored_ms, self._is_full = sent_ms, False
 
     def _not_taken(self, key: bytes, problem: HoldfastError) -> None:
         if not is_outage(problem):

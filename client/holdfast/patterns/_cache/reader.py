@@ -6,6 +6,7 @@ It runs in the caller's thread or task, and so do the serializer and the user's 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import math
@@ -24,7 +25,7 @@ from holdfast.patterns._cache.filler import Filler
 from holdfast.patterns._cache.loader import Loader, enclosing_keys, leave_caller
 from holdfast.patterns._cache.loads import Loads
 from holdfast.patterns._cache.markers import CLAIM_MS
-from holdfast.patterns._cache.settings import WAIT_S, Settings
+from holdfast.patterns._cache.settings import Settings
 from holdfast.patterns._cache.turns import Ticket, Turn
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
 from holdfast.patterns._locks.leases import renew
@@ -85,8 +86,7 @@ class Reader:
     async def resolve(self, caller: Caller, readings: Readings, loader: Loader, began_ms: float) -> Found:
         """The values for these readings. Loads the missing ones in one call, or waits for who does."""
         found: Found = {}
-        limit_s = self._settings.timeout_s
-        wait_s = WAIT_S if limit_s is None else 2 * limit_s + 2 * CLAIM_MS / 1000
+        limit_s, wait_s = self._settings.timeout_s, self._settings.wait_s
         for attempt in itertools.count():
             found |= await self.hits(caller, readings, loader, began_ms, is_first=not attempt)
             tickets = [Ticket(each, reading) for each, reading in readings.items() if each.key not in found]
@@ -215,7 +215,7 @@ class Reader:
             key not in self._refreshing
             and len(self._refreshing) < REFRESHES_MAX
             and cluster.client._backend.clock_ms() >= self._tried.get((key, ticket.seen.revision), 0)
-            and not (source.slots and source.slots.locked())  # callers that have no value come first
+            and not source.slots.are_taken  # callers that have no value come first
             and not (source.refusal(key) or cluster.shards.is_down(key))
         )
 
@@ -261,10 +261,12 @@ def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Set
     # A load that began before this call may lack a write that has ended since.
     if shared is None or not (shared.current_ms > began_ms or (seen and seen.revision == shared.mark)):
         return {}
+    if ticket.wanted.tags and shared.mark >= 0:  # its loader has not watched these tags
+        return {}
     if isinstance(shared.found, Exception):
         if loader.kind != "call" or isinstance(shared.found, (LoadTimeoutError, *settings.passes)):
             raise shared.found
-        return {}
-    if shared.found.shape != ticket.wanted.shape:
-        return {}
-    return {ticket.wanted.key: loader.codec.decode(shared.found.data)}
+    elif shared.found.shape == ticket.wanted.shape:
+        with contextlib.suppress(Exception):  # as for a hit: this caller may expect another type
+            return {ticket.wanted.key: loader.codec.decode(shared.found.data)}
+    return {}

@@ -11,6 +11,7 @@ from typing import Any, Final, TypedDict
 from holdfast._shared.protocol.argument_types import invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, name_of
+from holdfast.patterns._cache.markers import CLAIM_MS
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
 
 Ttl = Seconds | None | Callable[[Any], Seconds | None]
@@ -80,6 +81,7 @@ class Settings:
     Attributes:
         ttl_ms: that of entries which do not name their own.
         ttl_of: the `ttl` if it is a function of the result.
+        wait_s: how long a caller waits for the loads of others.
     """
 
     def __init__(self, prefix: str | bytes, ttl: Ttl, options: Options) -> None:
@@ -102,6 +104,7 @@ class Settings:
 
         timeout = options.get("load_timeout")
         self.timeout_s = None if timeout is None else duration_ms(timeout, "load_timeout") / 1000
+        self.wait_s = WAIT_S if self.timeout_s is None else 2 * self.timeout_s + 2 * CLAIM_MS / 1000
         concurrency = options.get("concurrency")
         self.concurrency = None if concurrency is None else count(concurrency, "concurrency", 10_000)
         self.breaker_failures = count(options.get("breaker_failures", 5), "breaker_failures", 10_000)

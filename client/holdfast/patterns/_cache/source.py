@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import Final
 
@@ -25,7 +26,44 @@ def is_failure(problem: BaseException, settings: Settings) -> bool:
         return False
     if isinstance(problem, (socket.gaierror, *settings.failures)):
         return True
+    if isinstance(problem, BaseExceptionGroup):
+        return any(is_failure(each, settings) for each in problem.exceptions)
     return any(kind.__name__ in _FAILURE_NAMES for kind in type(problem).__mro__)
+
+
+class Slots:
+    """Limits the calls at a time. Unlike a semaphore it knows its holders, so `release` is always safe."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.wait_s = settings.timeout_s or WAIT_S
+        self._most = settings.concurrency or math.inf
+        self._holders: set[object] = set()
+        self._waiting: OrderedDict[object, asyncio.Future[None]] = OrderedDict()
+
+    @property
+    def are_taken(self) -> bool:
+        return len(self._holders) >= self._most
+
+    async def take(self, holder: object) -> bool:
+        """False: none became free in time. `release` must follow, however this ends."""
+        if not self.are_taken:
+            self._holders.add(holder)
+            return True
+        self._waiting[holder] = admitted = asyncio.get_running_loop().create_future()
+        await asyncio.wait([admitted], timeout=self.wait_s)
+        return admitted.done()
+
+    def let_in(self, holder: object) -> None:
+        """Ends its wait, also beyond the limit."""
+        if holder in self._waiting:
+            self._holders.add(holder)
+            self._waiting.pop(holder).set_result(None)
+
+    def release(self, holder: object) -> None:
+        self._waiting.pop(holder, None)
+        self._holders.discard(holder)
+        while self._waiting and not self.are_taken:
+            self.let_in(next(iter(self._waiting)))
 
 
 class Source:
@@ -36,23 +74,13 @@ class Source:
     """
 
     def __init__(self, clock_ms: Callable[[], float], settings: Settings) -> None:
-        self.slots = asyncio.Semaphore(settings.concurrency) if settings.concurrency else None
-        self.slot_wait_s = settings.timeout_s or WAIT_S
+        self.slots = Slots(settings)
         self._clock_ms = clock_ms
         self._failures_max = settings.breaker_failures
         self._pause_ms = settings.breaker_pause_ms
         self._failed: Counter[bytes] = Counter()
         self._last = ""
         self._probe_at = 0.0
-
-    async def take_slot(self) -> bool:
-        """False: none became free in time."""
-        assert self.slots is not None
-        try:
-            async with asyncio.timeout(self.slot_wait_s):
-                return await self.slots.acquire()
-        except TimeoutError:
-            return False
 
     def _is_open(self, key: bytes) -> bool:
         return max(len(self._failed), self._failed[key]) >= self._failures_max

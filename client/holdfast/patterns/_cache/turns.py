@@ -17,7 +17,8 @@ class Shared(NamedTuple):
 
     Attributes:
         current_ms: it is current for callers that began before this time.
-        mark: it is also current for callers that saw the marker with this revision.
+        mark: it is also current for callers that saw the marker with this revision. With a mark, both are
+            known only of the key, not of any tags.
     """
 
     found: Entry | Exception
@@ -42,6 +43,7 @@ class Ticket:
     tags: Mapping[str, str] = field(default_factory=dict)
     tags_ms: float = -math.inf  # since when its tags were not
     started_ms: float = 0.0
+    stored_ms: float | None = None  # when the store was sent, if it has succeeded
 
     # Set by the caller after its load:
     value: Any = None
@@ -70,8 +72,7 @@ class Turn:
     is_refresh: bool = False
 
     # Set by `Loads`:
-    has_slot: bool = False
-    is_marking: bool = True
+    is_marking: bool = True  # a marker that arrives later is of no use
     is_ended: bool = False
     began_ms: float = 0.0  # of the load
     renewer: asyncio.Task[None] | None = None

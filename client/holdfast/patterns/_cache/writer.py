@@ -109,33 +109,35 @@ class Writer:
         self, caller: Caller, source: Source, key: bytes, store: partial[Any], step: Callable[[], None]
     ) -> None:
         """step: called before and after the store."""
-        prefix, slots = self._settings.prefix, source.slots
-        with transactions.view() as view:
-            if enclosing_keys(prefix) or view.has_written or view.since_ms < math.inf:
-                slots = None  # as for a load
-        if slots is not None and not await caller.run(source.take_slot()):
-            message = f"the store of {key!r} was not called: it waited {source.slot_wait_s:g} s for others"
-            raise StoreError(f"{message}, see `concurrency`")
-        scope = Scope(prefix, frozenset([key]))
+        prefix, slots, holder = self._settings.prefix, source.slots, object()
+        with transactions.view() as view:  # as for a load
+            needs_slot = not (enclosing_keys(prefix) or view.has_written or view.since_ms < math.inf)
+        scope, is_called = Scope(prefix, frozenset([key])), False
         try:
             try:
-                step()
-                with enclosing(prefix, frozenset()):
-                    await self._call(caller, store)
-            except Exception as problem:
-                raise StoreError(f"the store of {key!r} raised {problem!r}") from problem
+                if not needs_slot or await caller.run(slots.take(holder)):
+                    is_called = True
+                    step()
+                    with enclosing(prefix, frozenset()):
+                        await self._call(caller, key, store)
             finally:
                 step()
-                if slots is not None:
-                    caller.soon(slots.release)
+                caller.soon(lambda: slots.release(holder))
         except BaseException as problem:
-            await self.after_block(caller, scope, problem)
+            if is_called:
+                await self.after_block(caller, scope, problem)
             raise
+        if not is_called:
+            message = f"the store of {key!r} was not called: it waited {slots.wait_s:g} s for others"
+            raise StoreError(f"{message}, see `concurrency`")
         await self.after_block(caller, scope, None)
 
-    async def _call(self, caller: Caller, store: partial[Any]) -> None:
+    async def _call(self, caller: Caller, key: bytes, store: partial[Any]) -> None:
         is_thread = isinstance(caller, ThreadCaller)
         is_direct = is_thread or is_async(store.func)
-        result = store() if is_direct else await call_in_thread(store, self._settings.cleanup)
-        if inspect.isawaitable(result):
-            await (caller.call(lambda: result) if is_thread else result)
+        try:
+            result = store() if is_direct else await call_in_thread(store, self._settings.cleanup)
+            if inspect.isawaitable(result):
+                await (caller.call(lambda: result) if is_thread else result)
+        except Exception as problem:
+            raise StoreError(f"the store of {key!r} raised {problem!r}") from problem

@@ -22,7 +22,7 @@ from holdfast._process.not_waiting import not_waiting
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
-from holdfast.errors import ClientUnusableError, HoldfastError
+from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import log
 from holdfast.types import Reading
@@ -51,12 +51,8 @@ class Caller:
         step()
 
     async def call(self, step: Callable[[], Awaitable[T]]) -> T:
-        """Calls a function on the client's loop, and awaits its result there."""
-
-        async def work() -> T:
-            return await step()
-
-        return await self.run(work())
+        """Calls a function on the client's loop, even if the caller is cancelled. Awaits its result there."""
+        return await step()
 
     @property
     def background(self) -> Caller:
@@ -74,9 +70,9 @@ class Caller:
             return found
         if (how := cluster.read_options(key, bound_ms)) is None:
             return None
-        began_ms, limit_s = elapsed_ms(), cluster.shards.limit_s(limit_s)
+        began_ms = elapsed_ms()
         try:
-            return await self._get(key, limit_s, how)
+            return await self._get(key, cluster.first_try_s(limit_s), how)
         except HoldfastError as problem:
             return await self.run(cluster.read_again(key, how, began_ms, limit_s, problem))
 
@@ -99,6 +95,16 @@ class OtherLoopCaller(Caller):
         with contextlib.suppress(ClientUnusableError):
             self._client._thread._submit(step)
 
+    async def call(self, step: Callable[[], Awaitable[T]]) -> T:
+        begun: list[asyncio.Future[T]] = []
+
+        async def result() -> T:
+            return await begun[0]
+
+        # A task that is cancelled before its first step would never call it.
+        self.soon(lambda: begun.append(asyncio.ensure_future(step())))
+        return await self.run(result())
+
 
 class ThreadCaller(OtherLoopCaller):
     """A plain thread. Its coroutines never suspend."""
@@ -106,14 +112,19 @@ class ThreadCaller(OtherLoopCaller):
     __slots__ = ()
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._client._thread.run(work)
+        try:
+            return self._client._thread.run(work)
+        except concurrent.futures.CancelledError:
+            if self.cluster.client._home.is_closed:
+                raise ClientUnusableError(Reason.STOPPED, CLOSED) from None
+            raise
 
     @property
     def background(self) -> Caller:
         return Caller(self.cluster)
 
     async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._client._thread.run(work)
+        return await self.run(work)
 
     async def _get(self, key: bytes, limit_s: float, how: dict[str, Any]) -> Reading:
         return self._client.get(key, timeout_s=limit_s, **how)

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
 from holdfast.client import Client
-from holdfast.errors import ConditionFailedError, HoldfastError, SomeFailedError
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
-from holdfast.patterns._outages.shards import PAUSE_S, STALL_S, Shards, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, Shards, is_outage, log
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -55,6 +55,10 @@ class Cluster:
             return {"bound_ms": bound_ms, "or_linearizable": True}
         return {"level": Level.LINEARIZABLE}
 
+    def first_try_s(self, limit_s: float) -> float:
+        """The timeout of a read. It cannot tell a silent shard from a busy process; `read_again` can."""
+        return self.shards.limit_s(limit_s) / 2
+
     async def read_many(
         self, keys: Sequence[bytes], bound_ms: int | None, limit_s: float
     ) -> list[Reading | None]:
@@ -62,10 +66,10 @@ class Cluster:
         asked = {key: how for key in keys if found[key] is None and (how := self.read_options(key, bound_ms))}
         if asked:
             how = min(asked.values(), key=len)  # linearizable, if one of them must be
-            began_ms, limit_s = elapsed_ms(), self.shards.limit_s(limit_s)
+            began_ms = elapsed_ms()
             outcomes: Sequence[Any]
             try:
-                outcomes = await self.client.get_many(asked, timeout_s=limit_s, **how)
+                outcomes = await self.client.get_many(asked, timeout_s=self.first_try_s(limit_s), **how)
             except SomeFailedError as some:
                 outcomes = some.outcomes
             found.update(zip(asked, outcomes, strict=True))
@@ -77,16 +81,15 @@ class Cluster:
     async def read_again(
         self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, problem: HoldfastError
     ) -> Reading | None:
-        """Continues a read that has failed within `limit_s`, if its shard or this process was only slow."""
+        """Continues a read whose first try has failed, unless its shard has refused it and answers nobody."""
         if not is_outage(problem):
             raise problem
-        if elapsed_ms() - began_ms > 1000 * (limit_s + STALL_S):
-            left_s = min(limit_s, STALL_S)
-        else:
-            left_s = self.shards.left_s(key, began_ms - 1000 * limit_s, limit_s)
-        if left_s > 0 and not self.shards.is_down(key):
-            task = self.shards.start(self.client.get(key, **how))
-            if not await self.shards.wait(key, task, left_s):
+        shards, first_try_s = self.shards, self.first_try_s(limit_s)
+        spent_s, silent_s = (elapsed_ms() - began_ms) / 1000, shards.silent_s(key)
+        was_slow = spent_s >= first_try_s or problem.reason is Reason.BUSY
+        if (was_slow or silent_s < shards.limit_s(limit_s)) and not shards.is_down(key):
+            task = shards.start(self.client.get(key, **how))
+            if not await shards.wait(key, task, limit_s, silent_s=min(spent_s, silent_s, first_try_s)):
                 return None
             try:
                 return task.result()

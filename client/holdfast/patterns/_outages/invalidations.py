@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Coroutine, Iterable
 from typing import Any, Final, NamedTuple
 
@@ -52,12 +52,15 @@ class Invalidations:
         self._numbers = itertools.count()
         self._keys: _Batch = {}
         self._ranges: _Batch = {}
+        self._unsettled: Counter[bytes] = Counter()  # keys with writes that may still land; see `after`
         self._queues: dict[int, _Batch] = {}  # by group: what is repeated
         self._written_ms: OrderedDict[bytes, float] = OrderedDict()  # b"": any key
 
     def covers(self, key: bytes) -> bool:
         """Whether the cluster may still have a value of the key that this client has invalidated."""
-        return key in self._keys or bool(self._ranges and key.startswith(tuple(self._ranges)))
+        if key in self._unsettled or key in self._keys:
+            return True
+        return bool(self._ranges and key.startswith(tuple(self._ranges)))
 
     def note_bound(self, bound_ms: int | None) -> None:
         """A cache reads with this bound. So its client must remember own writes for that long."""
@@ -97,17 +100,29 @@ class Invalidations:
         async def all_parts() -> bool:
             return any(await asyncio.gather(*tasks))
 
-        return asyncio.shield(tasks[0] if len(tasks) == 1 else self._shards.start(all_parts()))
+        result = asyncio.shield(tasks[0] if len(tasks) == 1 else self._shards.start(all_parts()))
+        result.add_done_callback(lambda _: result.cancelled() or result.exception())  # its caller may be gone
+        return result
 
     def after(self, earlier: asyncio.Future[Any] | None, scope: Scope) -> None:
-        """Bypasses keys from now on, and deletes them after `earlier`, which may still write them."""
-        parts = self._keep(scope)
+        """Bypasses keys from now on, and deletes them after `earlier`, which may still write them.
+
+        Another invalidation of them that is confirmed meanwhile does not end the bypass.
+        """
+        keys = scope.keys or ()
+        self._unsettled.update(keys)
 
         async def follow() -> None:
-            if earlier is not None:
-                await asyncio.wait([earlier])
-            for group, batch in parts.items():
-                self._repeat(group, batch)
+            try:
+                if earlier is not None:
+                    await asyncio.wait([earlier])
+                for group, batch in self._keep(scope).items():
+                    self._repeat(group, batch)
+            finally:
+                for key in keys:
+                    self._unsettled[key] -= 1
+                    if not self._unsettled[key]:
+                        del self._unsettled[key]
 
         self._start(follow(), scope)
 

@@ -2,7 +2,8 @@
 
 A shard is down when it has answered nothing for a caller's whole limit. One that answers others is only slow:
 to bypass it would move its load to the database. A probe in the background ends the outage, so no caller
-waits for a shard that is known to be down.
+waits for a shard that is known to be down. Silence counts only while the event loop runs: a process that is
+busy or suspended could not have heard an answer.
 
 Any thread may call `is_down` and `limit_s`. Everything else belongs to the client's event loop.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
@@ -26,7 +28,7 @@ log = logging.getLogger("holdfast.patterns")
 CACHE_TIMEOUT_S: Final = 0.25
 LIMIT_S_MIN: Final = 0.01
 RECENT_MS: Final = 1000  # for this long after a shard went down, callers wait less for the next one
-STALL_S: Final = 0.1  # a timer that is this late shows that this process did not run
+TICK_S: Final = 0.01  # silence is measured in such steps; one that is late counts for two at most
 PROBE_S: Final = 1.0
 PROBES_MAX: Final = 32  # at a time
 PAUSE_S: Final = 0.05
@@ -47,6 +49,14 @@ class _Outage(NamedTuple):
     probe: asyncio.Task[None]
 
 
+class _Silence(NamedTuple):
+    """What callers wait for. group None: any."""
+
+    group: int | None
+    is_write: bool
+    limit_s: float
+
+
 class Shards:
     """See the module docstring.
 
@@ -61,6 +71,7 @@ class Shards:
         self._probes = asyncio.Semaphore(PROBES_MAX)
         self._answering: set[int] = set()  # of those that are down: in their head start
         self._recent, self._recent_until_ms = 0, 0.0
+        self._waiting: dict[_Silence, set[asyncio.Event]] = {}
 
     def group_of(self, key: bytes) -> int:
         shard = self._client._backend.map.locate(self._client.namespace, key)
@@ -94,10 +105,9 @@ class Shards:
 
     # ---- waiting ----
 
-    def left_s(self, key: bytes | None, began_ms: float, limit_s: float, *, is_write: bool = False) -> float:
-        """How much longer to wait for an operation. key None: it goes to several shards."""
-        heard_ms = self._client._backend.heard_ms(None if key is None else self.group_of(key), is_write)
-        return limit_s + (max(began_ms, heard_ms) - elapsed_ms()) / 1000
+    def silent_s(self, key: bytes) -> float:
+        """For how long the key's shard has answered no read."""
+        return (elapsed_ms() - self._client._backend.heard_ms(self.group_of(key), False)) / 1000
 
     async def wait(
         self,
@@ -107,18 +117,47 @@ class Shards:
         *,
         is_write: bool = False,
         is_range: bool = False,
+        silent_s: float = 0,
     ) -> bool:
-        """Waits for an operation on the key until its shard is down. Returns whether it has ended."""
-        began_ms, limit_s, has_stalled = elapsed_ms(), self.limit_s(limit_s), False
+        """Waits for an operation on the key until its shard is down. Returns whether it has ended.
+
+        silent_s: the part of the limit that the caller has spent already.
+        """
         while not (task.done() or self.is_down(key, is_write=is_write)):
-            left_s = self.left_s(None if is_range else key, began_ms, limit_s, is_write=is_write)
-            if left_s < -STALL_S and not has_stalled:
-                left_s, has_stalled = STALL_S, True
-            if left_s > 0:
-                await asyncio.wait([task], timeout=left_s)
-            else:
-                self.lost(key, f"no answer within {limit_s:.2g} s")
+            silence = _Silence(None if is_range else self.group_of(key), is_write, self.limit_s(limit_s))
+            await self._until_silent(key, task, silence, silent_s)
         return task.done()
+
+    async def _until_silent(
+        self, key: bytes, task: asyncio.Future[Any], silence: _Silence, silent_s: float
+    ) -> None:
+        """All callers share one timer. With one each, a burst of them would keep the event loop busy."""
+        woken, is_first = asyncio.Event(), silence not in self._waiting
+        waiting = self._waiting.setdefault(silence, set())
+        waiting.add(woken)
+        task.add_done_callback(lambda _: woken.set())
+        if is_first:
+            self.start(self._watch(key, silence, silent_s)).add_done_callback(partial(self._wake, silence))
+        try:
+            await woken.wait()
+        finally:
+            waiting.discard(woken)
+
+    def _wake(self, silence: _Silence, _: object) -> None:
+        for woken in self._waiting.pop(silence):
+            woken.set()
+
+    async def _watch(self, key: bytes, silence: _Silence, silent_s: float) -> None:
+        """Ends when the shard is down, or nobody waits for it."""
+        while self._waiting[silence] and not self.is_down(key, is_write=silence.is_write):
+            if silent_s >= silence.limit_s:
+                self.lost(key, f"no answer within {silence.limit_s:.2g} s")
+                return
+            began_ms = elapsed_ms()
+            await asyncio.sleep(min(TICK_S, silence.limit_s - silent_s))
+            silent_s += min((elapsed_ms() - began_ms) / 1000, 2 * TICK_S)
+            if self._client._backend.heard_ms(silence.group, silence.is_write) >= began_ms:
+                silent_s = 0
 
     async def insist(self, key: bytes, task: asyncio.Future[Any]) -> bool:
         """Goes on waiting after `wait`, while an election can end the outage. Returns as `wait` does."""

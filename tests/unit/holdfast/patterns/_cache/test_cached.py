@@ -164,7 +164,9 @@ async def outdated_reads(seed, monkeypatch):
 def test_no_schedule_serves_a_row_from_before_a_finished_write(monkeypatch):
     """The same schedules find a store without a condition."""
     assert not any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))
-    blindly = lambda self, key, _, data, ttl_ms: self._client.put(key, data, ttl_ms=ttl_ms)
+    blindly = lambda self, ticket: self._client.put(
+        ticket.wanted.key, ticket.entry.data, ttl_ms=ticket.ttl_ms
+    )
     monkeypatch.setattr(loads.Loads, "_put", blindly)
     assert any(asyncio.run(outdated_reads(seed, monkeypatch)) for seed in range(100))
 

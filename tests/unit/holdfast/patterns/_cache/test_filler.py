@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import functools
 import json
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from holdfast import InvalidError
+from holdfast import ClientUnusableError, InvalidError, Reason
 from holdfast.patterns import (
     BlockingCached,
     Cached,
@@ -20,7 +21,7 @@ from holdfast.patterns import (
     Serializer,
     cached,
 )
-from holdfast.patterns._cache import reader
+from holdfast.patterns._cache.loads import Loads
 from holdfast.testing import FakeBlockingClient, FakeClient
 
 from tests.unit.holdfast.patterns._cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
@@ -229,8 +230,7 @@ def test_a_load_that_ends_after_its_timeout_is_stored(client):
 @in_loop
 async def test_a_load_that_hangs_does_not_stop_others_for_ever(monkeypatch):
     """Neither in its process nor in another one."""
-    monkeypatch.setattr(reader, "WAIT_S", 0.05)
-    monkeypatch.setattr("holdfast.patterns._cache.loads.WAIT_S", 0.05)
+    monkeypatch.setattr("holdfast.patterns._cache.settings.WAIT_S", 0.05)
     db = Database()
     here, there = db.cache(), db.cache()
     hanging = await db.begin_load(here)
@@ -269,3 +269,113 @@ async def test_a_cancelled_write_is_invalidated_again():
     db.row = "new"
     await cache.settled()
     assert await cache.get(1) == "new"
+
+
+@in_loop
+async def test_a_loader_does_not_wait_for_a_load_that_waits_for_its_slot():
+    """Both would wait until one of them times out."""
+
+    async def depth(number):
+        await turns()
+        return number and 1 + await cache.get(number - 1)
+
+    cache = Cached(FakeClient(), load=depth, concurrency=1, **PATIENT)
+    assert await asyncio.wait_for(asyncio.gather(cache.get(2), cache.get(1)), 10) == [2, 1]
+    assert cache.counts["loads"] == 3
+
+
+@in_loop
+async def test_a_loader_whose_own_work_is_cancelled_has_failed():
+    """Its caller was not cancelled, and must not end as if it were."""
+
+    async def load(_):
+        query = asyncio.Future()
+        query.cancel()
+        await query
+
+    with pytest.raises(LoadError, match="CancelledError"):
+        await Cached(FakeClient(), load=load, **PATIENT).get(1)
+
+
+def test_failures_in_an_exception_group_open_the_breaker(client):
+    """A task group raises them so."""
+
+    @cached(client, breaker_failures=1, **PATIENT)
+    def row():
+        raise ExceptionGroup("queries", [ConnectionError()])
+
+    for expected in (ExceptionGroup, CircuitOpenError):
+        with pytest.raises(expected):
+            row()
+
+
+@in_loop
+async def test_a_caller_with_tags_does_not_take_an_earlier_load_without_them():
+    """The invalidation of its tag has not touched that load's marker."""
+    db = Database()
+    cache = db.cache()
+    first = await db.begin_load(cache)
+    db.row = "new"
+    await cache.invalidate_tags("rows")
+    later = asyncio.create_task(cache.get_or_set(1, functools.partial(db.load, 1), tags=["rows"]))
+    await turns()
+    db.may_end.set()
+    assert (await first, await later) == ("old", "new")
+
+
+@in_loop
+async def test_a_store_that_fails_leaves_no_claim():
+    """The next caller would wait for it."""
+    db = Database()
+    loading = await db.begin_load(db.cache())
+    db.client.fail_next("compare_and_set", Reason.BUSY)
+    db.may_end.set()
+    assert (await loading, (await db.client.get("r/1")).value) == ("old", None)
+
+
+@in_loop
+async def test_an_invalidation_is_made_though_its_task_is_cancelled_at_once(client):
+    """Before the loop of the blocking client has seen it."""
+    cache = Cached(client, **PATIENT)
+    await cache.set(1, "old")
+    may_go_on = threading.Event()
+    client._thread._submit(may_go_on.wait)
+    task = asyncio.create_task(cache.invalidate(1))
+    await turns(1)
+    task.cancel()
+    await asyncio.wait([task])
+    may_go_on.set()
+    await cache.settled()
+    assert not client.get("f/1")
+
+
+@in_loop
+async def test_a_write_that_is_cancelled_before_it_learns_of_its_slot_gives_it_back(client):
+    """The loop of the blocking client has granted it already."""
+
+    async def store(*_):
+        pass
+
+    cache = Cached(client, store=store, concurrency=1, **PATIENT)
+    task = asyncio.create_task(cache.write(1, "new"))
+    await turns(1)
+    client.run(lambda _: turns())
+    task.cancel()
+    await asyncio.wait([task])
+    await asyncio.wait_for(cache.write(1, "new"), 10)
+
+
+def test_a_caller_that_waits_while_the_client_closes_is_told_so(monkeypatch):
+    """It is not cancelled."""
+    client, waits, wait = FakeBlockingClient(), threading.Event(), Loads.wait
+    monkeypatch.setattr(Loads, "wait", lambda *arguments: waits.set() or wait(*arguments))
+
+    def load(_):
+        waiting.append(pool.submit(cache.get, 1))
+        waits.wait()
+        client.close()
+
+    cache, waiting = BlockingCached(client, load=load, **PATIENT), []
+    with ThreadPoolExecutor(1) as pool, pytest.raises(ClientUnusableError):
+        cache.get(1)
+    assert isinstance(waiting[0].exception(), ClientUnusableError)

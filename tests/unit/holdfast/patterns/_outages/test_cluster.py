@@ -12,7 +12,7 @@ from holdfast import Outcome, Reason
 from holdfast.errors import error
 from holdfast.keys import KeyRange
 from holdfast.patterns import Cached, InvalidationError, cached
-from holdfast.patterns._outages import invalidations, shards
+from holdfast.patterns._outages import callers, cluster, invalidations, shards
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.testing import FakeBackend, FakeClient
@@ -235,3 +235,58 @@ def test_no_schedule_serves_a_row_from_before_a_failed_invalidation(monkeypatch)
     assert not any(asyncio.run(old_reads(seed, monkeypatch)) for seed in range(60))
     monkeypatch.setattr(invalidations.Invalidations, "covers", lambda *_: False)
     assert any(asyncio.run(old_reads(seed, monkeypatch)) for seed in range(60))
+
+
+@in_loop
+async def test_a_late_set_is_bypassed_also_after_a_later_invalidation(monkeypatch):
+    """It may land after that invalidation."""
+    client, may_land, may_answer = FakeClient(), asyncio.Event(), asyncio.Event()
+    hasty = Cached(client, prefix="a/", ttl=60, cache_timeout=0.01)
+    cache, carry_out = Cached(client, prefix="a/", ttl=60, cache_timeout=30), client.backend._carry_out
+
+    async def late(namespace, operation, level):
+        if not operation.HasField("put"):
+            return await carry_out(namespace, operation, level)
+        await may_land.wait()
+        answer = await carry_out(namespace, operation, level)
+        await may_answer.wait()
+        return answer
+
+    monkeypatch.setattr(client.backend, "_carry_out", late)
+    await hasty.set(1, "old")
+    await Cluster.of(client).shards.recovered()
+    await cache.invalidate(1)
+    may_land.set()
+    await turns()
+    assert await cache.get(1) is None
+    may_answer.set()
+
+
+@in_loop
+async def test_a_process_that_stalls_again_and_again_sees_no_outage(monkeypatch):
+    """So it is with a burst of reads: each turn of the event loop takes longer than `cache_timeout`."""
+    client, clock = FakeClient(), {"ms": shards.elapsed_ms()}
+    await Cached(client, prefix="a/", ttl=60, cache_timeout=30).set(1, "cached")
+    carry_out = client.backend._carry_out
+
+    async def stalling(*arguments):
+        for _ in range(3):
+            clock["ms"] += 1000
+            await asyncio.sleep(0.1)
+        return await carry_out(*arguments)
+
+    for module in (shards, cluster, callers):
+        monkeypatch.setattr(module, "elapsed_ms", lambda: clock["ms"])
+    monkeypatch.setattr(client.backend, "_carry_out", stalling)
+    client.fail_next("get", Reason.DEADLINE)
+    assert await Cached(client, prefix="a/", ttl=60, cache_timeout=0.15).get(1) == "cached"
+
+
+@in_loop
+async def test_a_full_queue_of_the_client_is_no_outage():
+    """The read is sent again."""
+    client = FakeClient()
+    cache = Cached(client, prefix="a/", ttl=60, cache_timeout=30)
+    await cache.set(1, "cached")
+    client.fail_next("get", Reason.BUSY)
+    assert await cache.get(1) == "cached"
