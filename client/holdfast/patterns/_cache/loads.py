@@ -148,11 +148,12 @@ class Loads:
 
     async def _claim_key(self, turn: Turn, ticket: Ticket, seen: Reading) -> None:
         key = ticket.wanted.key
-        if markers.is_placeholder(seen):  # its revision stays, so a load that is late can still store
+        if markers.is_placeholder(seen) and self._settings.timeout_s is not None:
+            # Its revision stays, so a load that is late can still store. Several processes may succeed.
             mark = seen.revision if await renew(self._client, key, seen.revision, CLAIM_MS) else 0
         else:
             mark = await self._write_marker(key, seen, CLAIM_MS)
-            ticket.unchanged_ms = elapsed_ms()
+            ticket.unchanged_ms = min(ticket.unchanged_ms, elapsed_ms())
         if not turn.is_marking:  # the load has begun without it
             if mark:
                 await self._client.delete(key, if_revision=mark)
@@ -289,7 +290,8 @@ class Loads:
 
     def _share_result(self, turn: Turn, ticket: Ticket, _: object = None) -> None:
         found = ticket.entry if turn.is_loaded else turn.answer
-        if found is None or turn.is_private:
+        may_concern_another_key = not turn.is_loaded and len(turn.tickets) > 1
+        if found is None or turn.is_private or may_concern_another_key:
             self._share(ticket, None)
             return
         read_ms = min(turn.began_ms, turn.since_ms)

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from holdfast import ClientUnusableError, InvalidError, Reason
+from holdfast._shared.cached_values import LOADING
 from holdfast.patterns import (
     BlockingCached,
     Cached,
@@ -22,6 +23,7 @@ from holdfast.patterns import (
     cached,
 )
 from holdfast.patterns._cache.loads import Loads
+from holdfast.patterns._cache.markers import PLACEHOLDER_MS
 from holdfast.testing import FakeBlockingClient, FakeClient
 
 from tests.unit.holdfast.patterns._cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
@@ -379,3 +381,27 @@ def test_a_caller_that_waits_while_the_client_closes_is_told_so(monkeypatch):
     with ThreadPoolExecutor(1) as pool, pytest.raises(ClientUnusableError):
         cache.get(1)
     assert isinstance(waiting[0].exception(), ClientUnusableError)
+
+
+@in_loop
+async def test_processes_that_find_a_placeholder_together_load_once():
+    """A transaction has left it."""
+    db = Database()
+    await db.client.put("r/1", LOADING, ttl_ms=PLACEHOLDER_MS)
+    assert await asyncio.gather(*(db.cache().get(1) for _ in range(5))) == ["old"] * 5
+    assert db.loads == 1
+
+
+@in_loop
+async def test_the_exception_of_a_batch_is_no_answer_for_each_of_its_keys():
+    """A caller that has waited for one of them loads it."""
+
+    async def load_many(keys):
+        await turns()
+        return {key: {1: "one"}[key] for key in keys}
+
+    cache = Cached(FakeClient(), load_many=load_many, passes=(KeyError,), **PATIENT)
+    batch = asyncio.create_task(cache.get_many([1, 2]))
+    await turns(50)
+    assert await cache.get(1) == "one"
+    assert isinstance(batch.exception(), KeyError)

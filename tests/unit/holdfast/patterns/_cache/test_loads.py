@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import itertools
 import math
 import random
@@ -93,7 +94,11 @@ class World:
     async def read_in_transaction(self, cache):
         """It may get old rows itself. Nobody else may get them from it."""
         transaction, has_written = records.Transaction(self, is_new=True), self.rng.random() < 0.3
-        transaction.will_run(Kind.WRITE if has_written else Kind.READ)
+        if has_written:  # as a session with changes that are not flushed: it has no snapshot yet
+            transaction._has_written = True
+            records.use(transaction)
+        else:
+            transaction.will_run(Kind.READ)
         snapshot.set(dict.fromkeys(KEYS, UNCOMMITTED) if has_written else self.rows.copy())
         try:
             await turns(self.rng.randrange(150))
@@ -167,6 +172,8 @@ def faults(monkeypatch):
 
 def test_no_schedule_serves_an_old_or_uncommitted_row(faults, caplog):
     """None leaves a slot taken or a key bypassed, or makes asyncio complain."""
+    gc.collect()  # what other tests have left
+    caplog.clear()
     assert not list(faults(range(SEEDS)))
     assert not [each for each in caplog.records if each.name == "asyncio"]
 
