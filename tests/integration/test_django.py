@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -59,8 +60,8 @@ def test_an_election_loses_no_session(cluster, browser):
     """With the default timeout, reads and writes of sessions wait for the new leader."""
     assert browser.get("/visit").text == "1"
     leader = cluster.leader()
-    leader.kill()
-
-    assert [browser.get("/visit").text for _ in range(3)] == ["2", "3", "4"]
-    leader.start()
-    cluster.wait_ready()
+    leader.signal(signal.SIGSTOP)  # the others would notice a kill within the timeout
+    try:
+        assert [browser.get("/visit").text for _ in range(3)] == ["2", "3", "4"]
+    finally:
+        leader.signal(signal.SIGCONT)
