@@ -73,6 +73,8 @@ conformance: setup ## six gRPC clients, directly, with TLS, through nginx and HA
 	$(PY) -m tests.conformance $(ARGS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
+outages: setup ## Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 3 min (ARGS=--help)
+	$(PY) -m bench.outages $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=COMMIT (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
@@ -86,4 +88,4 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 	@touch .venv/.server $@
 
 .PHONY: help setup run test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
-  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example conformance
+  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example outages conformance

@@ -76,26 +76,26 @@ def rates(table: str) -> dict[str, float]:
     return {row["test"]: float(row["rps"]) for row in rows}
 
 
+def start(place: Path, port: int, *flags: str) -> subprocess.Popen[bytes]:
+    """Starts one server, with the data that the folder holds."""
+    place.mkdir(parents=True, exist_ok=True)
+    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(place), "--save", ""]
+    command += ["--appendonly", "yes", "--appendfsync", "everysec", *flags]
+    with (place / "log").open("ab") as log:
+        return subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+
+
 @contextmanager
 def running(home: Path) -> Iterator[Redis]:
     """Runs a fresh primary with two replicas, and stops them at the end. Raises PeerAbsentError."""
-    program = shutil.which("redis-server")
-    if program is None or shutil.which("redis-benchmark") is None:
+    if shutil.which("redis-server") is None or shutil.which("redis-benchmark") is None:
         raise PeerAbsentError(f"redis-server or redis-benchmark is not installed: {go_driver.PACKAGES}")
     ports = free_ports(NODES)
     processes: list[subprocess.Popen[bytes]] = []
     try:
         for number, port in enumerate(ports):
-            place = home / f"redis-{number}"
-            place.mkdir(parents=True)
-            flags = ["--port", str(port), "--bind", "127.0.0.1", "--dir", str(place), "--save", ""]
-            flags += ["--appendonly", "yes", "--appendfsync", "everysec"]
-            if number:
-                flags += ["--replicaof", "127.0.0.1", str(ports[0])]
-            with (place / "log").open("wb") as log:
-                processes.append(
-                    subprocess.Popen([program, *flags], stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-                )
+            flags = ["--replicaof", "127.0.0.1", str(ports[0])] if number else []
+            processes.append(start(home / f"redis-{number}", port, *flags))
         redis = Redis(processes, ports)
         eventually(redis.is_ready, "Redis and its replicas")
         yield redis

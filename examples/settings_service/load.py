@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import random
+import re
 import time
+from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 CONNECTIONS = 32
 WRITE_SHARE = 0.002
+
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Second(NamedTuple):
@@ -19,20 +24,38 @@ class Second(NamedTuple):
     latencies_ms: list[float]
 
 
+async def exchange(connection: Connection, request: str, body: str = "") -> tuple[int, bytes]:
+    """The status and the body of the answer. A client of a library would take more CPU than the service."""
+    reader, writer = connection
+    writer.write(
+        f"{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+    )
+    head = await reader.readuntil(b"\r\n\r\n")
+    length = re.search(rb"(?i)content-length: *(\d+)", head)
+    return int(head.split()[1]), await reader.readexactly(int(length[1]) if length else 0)
+
+
+async def arrivals(keys: int, rate: int, write_share: float) -> AsyncIterator[tuple[int, float, int, bool]]:
+    """Yields each request when it is due: its number, that time, its key, and whether it writes."""
+    rng, began = random.Random(1), time.monotonic()
+    weights = list(itertools.accumulate(1 / (rank + 1) for rank in range(keys)))
+    for number in itertools.count():
+        due = began + number / rate
+        await asyncio.sleep(due - time.monotonic())
+        yield number, due, rng.choices(range(keys), cum_weights=weights)[0], rng.random() < write_share
+
+
 async def measure(port: int, devices: int, rate: int, seconds: int) -> list[Second]:
     """Raises OSError if a request fails."""
-    idle: asyncio.LifoQueue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.LifoQueue()
+    idle: asyncio.LifoQueue[Connection] = asyncio.LifoQueue()
     for _ in range(CONNECTIONS):
         idle.put_nowait(await asyncio.open_connection("127.0.0.1", port))
 
     async def ask(request: str, body: str = "") -> bytes:
-        """A client of a library would take more CPU than the service."""
-        reader, writer = connection = await idle.get()
-        writer.write(f"{request} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
-        head = await reader.readuntil(b"\r\n\r\n")
-        if not head.startswith(b"HTTP/1.1 200"):
-            raise OSError(f"{request}: {head.splitlines()[0].decode()}")
-        answer = await reader.readexactly(int(head.partition(b"Content-Length:")[2].split()[0]))
+        connection = await idle.get()
+        status, answer = await exchange(connection, request, body)
+        if status != 200:
+            raise OSError(f"{request}: status {status}")
         idle.put_nowait(connection)
         return answer
 
@@ -40,15 +63,13 @@ async def measure(port: int, devices: int, rate: int, seconds: int) -> list[Seco
         await ask(*request)
         latencies[second].append(1000 * (time.monotonic() - due))
 
-    rng, latencies, counts = random.Random(1), [list[float]() for _ in range(seconds)], []
-    chosen = rng.choices(range(devices), [1 / (rank + 1) for rank in range(devices)], k=rate * seconds)
-    began = time.monotonic()
+    latencies, counts = [list[float]() for _ in range(seconds)], []
     async with asyncio.TaskGroup() as tasks:
-        for number, device in enumerate(chosen):
-            due = began + number / rate
-            await asyncio.sleep(due - time.monotonic())
+        async for number, due, device, is_write in arrivals(devices, rate, WRITE_SHARE):
+            if number == rate * seconds:
+                break
             write = f"PUT /devices/{device}/settings/setting_0", str(number)
-            request = write if rng.random() < WRITE_SHARE else (f"GET /devices/{device}",)
+            request = write if is_write else (f"GET /devices/{device}",)
             tasks.create_task(timed(due, number // rate, *request))
             if not (number + 1) % rate:
                 counts.append(tasks.create_task(ask("GET /queries")))
