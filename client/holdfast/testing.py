@@ -162,9 +162,9 @@ class FakeBackend:
         del group
         return self._heard_ms[is_write]
 
-    def is_cut_off(self, group: int) -> bool:
+    def is_cut_off(self, group: int, within_s: float) -> bool:
         """See `Session.is_cut_off`."""
-        del group
+        del group, within_s
         return False
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:

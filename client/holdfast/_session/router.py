@@ -28,6 +28,9 @@ READER_TURN_S: Final = 0.05
 # answering gets the maximum immediately: the others name it as leader until they have elected a new one.
 SUSPECT_S_MIN: Final = 0.1
 SUSPECT_S_MAX: Final = 2.0
+# While no node answers, one that has failed this often in a row is dialled only after this pause.
+RECONNECT_FAILURES: Final = 3
+RECONNECT_PAUSE_S: Final = 0.15
 # How long a discovered group counts as new: it may still elect its first leader, which takes tens of ms.
 NEW_GROUP_S: Final = 0.5
 
@@ -49,6 +52,7 @@ class Router:
         self.ready: set[int] = set()  # nodes with an open stream that have sent their welcome
         self._leaders: dict[int, int] = {}  # group -> node
         self._suspect: dict[int, tuple[float, int]] = {}  # node -> until when, failures in a row
+        self._lost_at: dict[int, float] = {}  # node -> when its latest stream ended
         self._unresponsive: set[int] = set()  # ready nodes that owe answers and send none
         self._readers: dict[int, tuple[int, ...]] = {}  # group -> ready replicas, cached
         self._new_until: dict[int, float] = {}  # group -> until when it counts as new
@@ -264,6 +268,7 @@ class Router:
         self.ready.discard(node)
         self._unresponsive.discard(node)
         self._readers.clear()
+        self._lost_at[node] = now
         failures = self.failures_in_a_row(node) + 1
         pause = SUSPECT_S_MAX if was_unresponsive else SUSPECT_S_MIN * 2.0 ** min(failures - 1, 10)
         self._suspect[node] = (now + min(SUSPECT_S_MAX, pause), failures)
@@ -275,9 +280,19 @@ class Router:
         found = self._suspect.get(node)
         return found is not None and now < found[0]
 
-    def has_failed(self, node: int) -> bool:
-        """Whether the node owes answers, or has no stream since its last one ended."""
-        return node in self._unresponsive or (node in self._suspect and node not in self.ready)
+    def has_failed(self, node: int, since: float) -> bool:
+        """Whether the node owes answers, or has lost its stream since then.
+
+        A node that failed earlier may be back: nothing connects to it until a call needs it.
+        """
+        is_lost = node in self._suspect and node not in self.ready and self._lost_at[node] >= since
+        return is_lost or node in self._unresponsive
+
+    def reconnect_pause_s(self, node: int, now: float) -> float:
+        """How long to wait before connecting. The retries of all calls then share one attempt."""
+        if self.ready or self.failures_in_a_row(node) < RECONNECT_FAILURES:
+            return 0.0
+        return max(0.0, self._lost_at[node] + RECONNECT_PAUSE_S - now)
 
     def failures_in_a_row(self, node: int) -> int:
         """How often the node's stream ended since it last answered an operation."""

@@ -442,14 +442,14 @@ class Session:
             )
         return self._heard_ms.get((group, is_write), -math.inf)
 
-    def is_cut_off(self, group: int) -> bool:
-        """Whether no election can help: most replicas of the group have failed, or no node is known."""
+    def is_cut_off(self, group: int, within_s: float) -> bool:
+        """Whether no election can help: most replicas have failed within this time, or no node is known."""
         shard = self.map.group(group)
         if shard is None:
             return not self.streams.ready() and bool(self._failures.latest)
-        return 2 * sum(self.router.has_failed(replica.node) for replica in shard.replicas) > len(
-            shard.replicas
-        )
+        since = self._loop.time() - within_s
+        failed = sum(self.router.has_failed(replica.node, since) for replica in shard.replicas)
+        return 2 * failed > len(shard.replicas)
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """Whether the namespace evicts keys. A no is remembered for a while. Raises HoldfastError."""

@@ -68,8 +68,13 @@ class StreamPool:
             if node:
                 stream.node = node
                 self.by_node[node] = stream
-            self._spawn(stream.run())
+            self._spawn(self._run(stream, self._router.reconnect_pause_s(node, self._loop.time())))
         return stream
+
+    async def _run(self, stream: NodeStream, pause_s: float) -> None:
+        if pause_s:
+            await asyncio.sleep(pause_s)
+        await stream.run()
 
     def stream_to(self, node: int, address: str) -> NodeStream:
         """The stream to a node; connects to `address` if there is none."""

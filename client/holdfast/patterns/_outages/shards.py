@@ -29,6 +29,7 @@ CACHE_TIMEOUT_S: Final = 0.25
 LIMIT_S_MIN: Final = 0.01
 RECENT_MS: Final = 1000  # for this long after a shard went down, callers wait less for the next one
 TICK_S: Final = 0.01  # silence is measured in such steps; one that is late counts for two at most
+NOTICED_S: Final = 0.5  # a node that failed this long before its shard went down is part of that outage
 PROBE_S: Final = 1.0
 PROBES_MAX: Final = 32  # at a time
 PAUSE_S: Final = 0.05
@@ -170,8 +171,8 @@ class Shards:
         group, client = self.group_of(key), self._client
         if group not in self.down or group in self._answering:
             return True
-        is_young = elapsed_ms() - self.down[group].since_ms < 1000 * client.timeout_s
-        return is_young and not client._backend.is_cut_off(group)
+        age_s = (elapsed_ms() - self.down[group].since_ms) / 1000
+        return age_s < client.timeout_s and not client._backend.is_cut_off(group, age_s + NOTICED_S)
 
     async def recovered(self) -> None:
         """Waits until no shard is down, at most for the client's timeout."""

@@ -6,6 +6,7 @@ import socket
 import holdfast
 import pytest
 from holdfast import Level
+from holdfast._session import router
 from holdfast._session.streams import stream, stream_pool
 from holdfast._shared.network import channels
 
@@ -165,3 +166,18 @@ def test_a_moved_leader_is_found_while_its_old_address_is_silent(monkeypatch, hi
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
         assert asyncio.run(run(f"127.0.0.1:{silent.getsockname()[1]}")) == 1
+
+
+def test_a_cluster_that_is_down_is_not_dialled_for_each_retry(monkeypatch):
+    """Otherwise every worker of a service spends an eighth of a core on its outage."""
+    monkeypatch.setattr(router, "RECONNECT_PAUSE_S", 600.0)
+
+    async def run():
+        async with ReshapedCluster(3) as cluster, holdfast.connect(cluster.endpoints) as client:
+            await connected(client, 3)
+            for node in cluster.nodes:
+                await node.stop()
+            await asyncio.gather(*(client.get("k", timeout_s=0.5) for _ in range(9)), return_exceptions=True)
+            return max(map(client._backend.router.failures_in_a_row, (1, 2, 3)))
+
+    assert asyncio.run(run()) <= 3

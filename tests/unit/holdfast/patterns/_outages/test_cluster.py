@@ -19,6 +19,7 @@ from holdfast.testing import FakeBackend, FakeClient
 
 from tests.unit.holdfast.patterns._cache.test_cached import in_loop, no_pauses  # noqa: F401
 from tests.unit.holdfast.patterns._cache.test_filler import turns
+from tests.unit.holdfast.scripted_node import ScriptedCluster
 
 
 class TwoShards(FakeBackend):
@@ -290,3 +291,20 @@ async def test_a_full_queue_of_the_client_is_no_outage():
     await cache.set(1, "cached")
     client.fail_next("get", Reason.BUSY)
     assert await cache.get(1) == "cached"
+
+
+def test_a_node_that_failed_before_the_outage_may_have_returned():
+    """The client has had no reason to connect to it since. So an invalidation waits for the election."""
+
+    async def run():
+        async with ScriptedCluster(3) as nodes, holdfast.connect(nodes.endpoints, timeout_s=300) as client:
+            known, router = Cluster.of(client).shards, client._backend.router
+            known.lost(b"k", "no answer")
+            now = asyncio.get_running_loop().time()
+            router.mark_lost(1, now - 60)
+            router.mark_lost(2, now)
+            after_one = known.may_return_soon(b"k")
+            router.mark_lost(1, now)
+            return after_one, known.may_return_soon(b"k")
+
+    assert asyncio.run(run()) == (True, False)
