@@ -105,9 +105,17 @@ def _text(value: object) -> str:
         ordered = value.items() if isinstance(value, OrderedDict) else value
         return f"{'' if kind in {'list', 'tuple'} else kind}[{','.join(map(_text, ordered))}]"
     if isinstance(value, dict | set | frozenset):
+        if repeated := _repeated(value):
+            kind, value = f"{kind}*", repeated
         items = value.items() if isinstance(value, dict) else value
         return f"{kind}({','.join(sorted(map(_text, items)))})"
     return f"{kind}({_contents(value)})"
+
+
+def _repeated(query: Any) -> dict[Any, Any] | None:
+    """All values of a query of Flask or Django that repeats a parameter. Its `items` show only one."""
+    lists = dict(query.lists()) if hasattr(type(query), "getlist") and hasattr(type(query), "lists") else {}
+    return lists if any(len(values) != 1 for values in lists.values()) else None
 
 
 def _contents(value: Any) -> str:

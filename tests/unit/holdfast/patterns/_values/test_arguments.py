@@ -11,8 +11,10 @@ from typing import Any
 
 import pydantic
 import pytest
+from django.utils.datastructures import MultiValueDict
 from holdfast import InvalidError
 from holdfast.patterns._values.arguments import key_of, shape_of
+from werkzeug.datastructures import MultiDict
 
 
 @dataclasses.dataclass
@@ -71,3 +73,11 @@ def test_a_record_with_a_field_that_names_no_value_is_refused():
     for value in (Query(object()), circle):
         with pytest.raises(InvalidError, match="key="):
             key_of([value])
+
+
+@pytest.mark.parametrize("kind", [MultiDict, MultiValueDict])
+def test_each_value_of_a_repeated_query_parameter_counts(kind):
+    """Their `items` show only one. Without repeats, the key is that of earlier versions."""
+    tags = [[1], [2], [1, 2], [1, 3], [3, 2], [[1, 2]]]
+    assert len({key_of([kind({"tag": each})]) for each in tags}) == len(tags)
+    assert key_of([kind({"tag": [1]})]) == f'{kind.__name__}(["tag",1])'
