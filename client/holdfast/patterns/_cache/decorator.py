@@ -24,6 +24,9 @@ from holdfast.patterns._values import arguments
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 
+# By name and file: the import of the module, and the lines at which it defines cached functions of that name.
+_definitions: dict[tuple[str, str], tuple[object, list[int]]] = {}
+
 
 class CachedFunction(Protocol[P, R_co]):
     """A cached function. Its methods are those of `Cached`; await them if the function is async.
@@ -66,7 +69,7 @@ def cached(
         owner = getattr(function, "__self__", None)  # of a bound method; it is not among the arguments
         if prefix is None and ("<" in name or not (owner is None or inspect.ismodule(owner))):
             raise invalid("prefix", f"is needed, because several functions may be called {name}")
-        start = f"{_module_of(function)}.{name}/" if prefix is None else prefix
+        start = _default_prefix(function) if prefix is None else prefix
         chosen: Any = {"concurrency": None, **options}
         kind = Cached if is_async(function) else CachedInThreads
         calls = _Calls(
@@ -118,7 +121,7 @@ class _Calls:
 
         return Loader(awaited if is_async(self._function) else call, "call", self.cache._codec)
 
-    async def invalidate(self, *args: Any, **kwargs: Any) -> None:
+    async def invalidate(self, /, *args: Any, **kwargs: Any) -> None:
         name = self._wanted(_with_self(self._function, args), kwargs).name
         await self.cache._invalidate(self.cache._scope([name]), (self._function, *args, *kwargs.values()))
 
@@ -139,6 +142,21 @@ def _wrapper(calls: _Calls, function: Callable[..., Any]) -> Any:
     for method in (calls.invalidate, cache.invalidate_all, cache.invalidate_tags, cache.settled):
         setattr(wrapper, method.__name__, in_thread(method) if cache._blocks else method)
     return wrapper
+
+
+def _default_prefix(function: Any) -> str:
+    """A module may use a name again, as for routes. The later functions are numbered."""
+    name, inner = f"{_module_of(function)}.{function.__qualname__}", inspect.unwrap(function)
+    if not inspect.isfunction(inner):
+        return f"{name}/"
+    place, line = (name, inner.__code__.co_filename), inner.__code__.co_firstlineno
+    spec = inner.__globals__.get("__spec__")  # a reload makes a new one
+    if place not in _definitions or _definitions[place][0] is not spec:
+        _definitions[place] = spec, []
+    lines = _definitions[place][1]
+    if line not in lines:
+        lines.append(line)
+    return f"{name}/" if line == lines[0] else f"{name}#{lines.index(line) + 1}/"
 
 
 def _module_of(function: Any) -> str:
