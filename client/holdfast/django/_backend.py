@@ -199,11 +199,23 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
             raise ValueError(f"Key '{key}' not found" + ": the cache does not answer" * (value is None))
         return value
 
+    async def _incr_version(self, caller: Caller, key: Any, delta: int = 1, version: Version = None) -> int:
+        """Keeps the timeout, as django-redis does."""
+        old: int = self.version if version is None else version
+        operations, name = self._place(key, old)
+        value, left_ms = await operations.get(caller, name), await operations.left_ms(caller, name)
+        if value is MISSING:
+            raise ValueError(f"Key '{key}' not found")
+        await self._set(caller, key, value, None if left_ms is None else left_ms / 1000, old + delta)
+        await operations.delete(caller, [name])
+        return old + delta
+
     set, aset = _both(_set)
     set_many, aset_many = _both(_set_many)
     add, aadd = _both(_add)
     touch, atouch = _both(_touch)
     incr, aincr = _both(_incr)
+    incr_version, aincr_version = _both(_incr_version)
 
     # ---- deleting ----
 

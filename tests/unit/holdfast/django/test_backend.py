@@ -237,3 +237,13 @@ def test_a_late_add_gives_its_lock_back(site, cache):
     eventually(lambda: site.backend.store.revision == 2, "the lock is taken and released")
     site.returns()
     assert cache.add("lock", 2)
+
+
+@pytest.mark.parametrize("timeout", [None, 5000])
+def test_a_new_version_keeps_the_timeout(cache, timeout):
+    """As in django-redis."""
+    cache.set("k", "v", timeout)
+    assert (cache.incr_version("k"), asyncio.run(cache.adecr_version("k", version=2))) == (2, 1)
+    assert (cache.get("k"), cache.ttl("k"), cache.has_key("k", version=2)) == ("v", timeout, False)
+    with pytest.raises(ValueError, match="not found"):
+        cache.incr_version("missing")
