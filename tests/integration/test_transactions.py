@@ -7,6 +7,7 @@ import functools
 import threading
 import types
 
+import pg8000.dbapi
 import pytest
 import sqlalchemy as sql
 from holdfast.patterns import BlockingCached, cached
@@ -163,3 +164,23 @@ def test_a_session_of_the_caller_is_not_used_in_the_background(client, place):
             assert (function(session) if place == "argument" else by_closure()) == expected
         client.advance(20_000)
     assert set(threads) == {threading.current_thread()}
+
+
+def test_an_uncommitted_row_of_pg8000_is_not_stored(server, client):
+    """Its state is read from a private attribute."""
+    place = sql.make_url(server.url).query
+    socket = f"{place['host']}/.s.PGSQL.{place['port']}"
+    with pg8000.dbapi.connect("example", database="postgres", unix_sock=socket) as db:
+        cursor = db.cursor()
+        cursor.execute("CREATE TEMPORARY TABLE stock AS SELECT 10 AS amount")
+        db.commit()
+
+        @cached(client, ttl=300, prefix="stock/")
+        def amount():
+            cursor.execute("SELECT amount FROM stock")
+            return cursor.fetchone()[0]
+
+        cursor.execute("UPDATE stock SET amount = 20")
+        assert amount() == 20
+        db.rollback()
+        assert (amount(), amount(), amount.counts["cluster"]) == (10, 10, 1)

@@ -242,7 +242,7 @@ class Cached(Generic[K, V]):
             for each in missing:
                 found[each.key] = await reader.fetch(caller, each, loader)
 
-        if self._blocks:
+        if self._blocks or len(found) == len(wanted) or transactions.shares_connection(loader.arguments):
             await load_in_turn()
         else:  # no more than have a slot, or they would make each other time out
             await _all_or_none(

@@ -17,7 +17,16 @@ from holdfast._process.elapsed import elapsed_ms
 from holdfast.patterns._transactions import records, search
 from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log
 
-__all__ = ["View", "end_thread", "invalidated", "leave", "observe", "repeat_at_commit", "view"]
+__all__ = [
+    "View",
+    "end_thread",
+    "invalidated",
+    "leave",
+    "observe",
+    "repeat_at_commit",
+    "shares_connection",
+    "view",
+]
 
 # A module of a library, and the module here that follows it.
 _FOLLOWERS = {"sqlalchemy": "sqlalchemy_core", "sqlalchemy.orm": "sqlalchemy_orm", "django.db": "django_db"}
@@ -61,6 +70,8 @@ def _search(arguments: Iterable[object]) -> tuple[list[Reader], bool]:
     with contextlib.suppress(Exception):
         readers.extend(search.in_reach(arguments))
     is_in_arguments = given is not None or any(isinstance(each, Record) for each in readers)
+    with contextlib.suppress(Exception):
+        is_in_arguments = is_in_arguments or search.is_in_context(readers)
     return [*(given or ()), *readers], is_in_arguments
 
 
@@ -69,8 +80,14 @@ def view(arguments: Iterable[object] = ()) -> Iterator[View]:
     """The transactions that are open now, and those that the block uses, also in its tasks and threads."""
     readers, is_in_arguments = _search(arguments)
     with records.viewing(readers) as seen:
-        seen.is_in_arguments = is_in_arguments
+        django = _installed.get("django.db")
+        seen.is_in_arguments = is_in_arguments or (django is not None and django.has_tenant())
         yield seen
+
+
+def shares_connection(arguments: Iterable[object]) -> bool:
+    """Whether calls of the function at the same time would meet in one session or connection."""
+    return any(_search(arguments))
 
 
 def end_thread() -> None:

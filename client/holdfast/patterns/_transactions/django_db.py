@@ -19,9 +19,10 @@ from django.db.backends.utils import CursorWrapper
 
 from holdfast.patterns._transactions import search
 from holdfast.patterns._transactions.records import Transaction, use
-from holdfast.patterns._transactions.statements import Kind, kind_of
+from holdfast.patterns._transactions.statements import Kind, chooses_tenant, kind_of
 
 _open: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
+_with_tenant: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 def install() -> None:
@@ -40,6 +41,12 @@ def use_connections() -> None:
     for db in connections.all(initialized_only=True):
         for transaction in _readers(db):
             use(transaction)
+
+
+def has_tenant() -> bool:
+    """Whether a connection of this thread has chosen one. django-tenants sets `schema_name`."""
+    own = connections.all(initialized_only=True) if settings.configured else ()
+    return any(db in _with_tenant or hasattr(db, "schema_name") for db in own)
 
 
 def end_thread() -> None:
@@ -91,7 +98,10 @@ def _end(db: Any, *, may_be_committed: bool, is_committed: bool = False) -> None
 
 
 def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any) -> Any:
-    db, kind = cursor.db, kind_of(args[0] if args else kwargs.get("sql"))
+    statement = args[0] if args else kwargs.get("sql")
+    db, kind = cursor.db, kind_of(statement)
+    if chooses_tenant(statement):
+        _with_tenant.add(db)
     if transaction := _transaction_of(db):
         transaction.will_run(kind)
     result = method(cursor, *args, **kwargs)

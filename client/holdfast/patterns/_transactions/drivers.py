@@ -18,26 +18,26 @@ class DriverConnection:
     since_ms = math.inf
 
     def __init__(self, connection: Any, is_open: Callable[[Any], object]) -> None:
-        self._connection, self._ask = connection, is_open
+        self.connection, self._ask = connection, is_open
         self._was_open = self._is_open()
         self._changes = self._count_changes()
 
     def _is_open(self) -> bool:
         try:
-            return bool(self._ask(self._connection))
+            return bool(self._ask(self.connection))
         except Exception:  # noqa: BLE001 - it is closed; each driver has its own error for that
             return False
 
     def _count_changes(self) -> object:
         try:
-            return self._connection.total_changes
+            return self.connection.total_changes
         except Exception:  # noqa: BLE001 - it is closed, or not SQLite's
             return None
 
     @property
     def has_written(self) -> bool:
         if self._was_open:
-            driver = type(self._connection).__module__.partition(".")[0]
+            driver = type(self.connection).__module__.partition(".")[0]
             warn_once(
                 f"A value was not cached, because a connection of {driver} was in a "
                 "transaction, which may have uncommitted or outdated rows. If that is always so, use "
@@ -67,6 +67,18 @@ def _pymysql(connection: Any) -> object:
     return connection.server_status & 1  # SERVER_STATUS_IN_TRANS
 
 
+def _pg8000(connection: Any) -> object:
+    return connection._transaction_status in (b"T", b"E")  # the server's letters; it has no public form
+
+
+def _peewee(database: Any) -> object:
+    return database.in_transaction()
+
+
+def _of_peewee_model(model: Any) -> tuple[Reader, ...]:
+    return (DriverConnection(model._meta.database, _peewee),)
+
+
 # By package and name of a class, so that no driver is imported.
 FINDERS = {
     "sqlite3.Connection": _of(_sqlite),
@@ -79,6 +91,11 @@ FINDERS = {
     "psycopg2.cursor": _of(_psycopg, "connection"),
     "asyncpg.Connection": _of(_asyncpg),
     "asyncpg.PoolConnectionProxy": _of(_asyncpg),
+    "pg8000.CoreConnection": _of(_pg8000),
+    "pg8000.Cursor": _of(_pg8000, "_c"),
+    "peewee.Database": _of(_peewee),
+    "peewee.ModelBase": _of_peewee_model,
+    "peewee.Model": _of_peewee_model,
     "pymysql.Connection": _of(_pymysql),
     "pymysql.Cursor": _of(_pymysql, "connection"),
 }

@@ -167,7 +167,8 @@ class View:
         since_ms: what it reads has every commit that ended before this time. Infinite without a transaction.
         has_written: it may read rows that are not committed.
         is_in_arguments: an argument is or holds a session or a connection, open or not; or the function
-            leads to a session, as a closure does.
+            leads to a session, as a closure does, or to a connection in the context; or the caller's
+            connection of Django has chosen a tenant. Either way, only the caller can run the function.
     """
 
     def __init__(self) -> None:

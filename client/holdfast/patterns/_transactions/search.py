@@ -13,7 +13,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from types import CodeType, FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 
@@ -79,6 +79,18 @@ def in_reach(arguments: Sequence[object]) -> Iterator[Reader]:
             yield from finder(found)
         else:
             queue.extend(_next_to(found, names))
+
+
+def is_in_context(readers: Sequence[Reader]) -> bool:
+    """Whether a context variable or Flask's `g` holds one of their plain connections."""
+    if not (reached := _connections(readers)):
+        return False
+    held = in_arguments([*copy_context().values(), *_flask_globals()])
+    return not reached.isdisjoint(_connections(held or ()))
+
+
+def _connections(readers: Sequence[Reader]) -> set[int]:
+    return {id(each.connection) for each in readers if isinstance(each, drivers.DriverConnection)}
 
 
 def _flask_globals() -> list[object]:

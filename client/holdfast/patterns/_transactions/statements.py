@@ -7,6 +7,10 @@ import re
 
 _FIRST_WORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w+)", re.DOTALL)
 _WRITING_WORD = re.compile(r"\b(?:INSERT|(?<!FOR )UPDATE|DELETE|MERGE|INTO|TRUNCATE|CALL)\b", re.IGNORECASE)
+_TENANT = re.compile(
+    r"""\s*(?:USE\s|SELECT\s+set_config\b|SET\s+(?:SESSION\s+|LOCAL\s+)?"?(?:search_path|SCHEMA|\w+\.))""",
+    re.IGNORECASE,
+)
 _TO = re.compile(r"\bTO\b", re.IGNORECASE)
 
 
@@ -45,3 +49,8 @@ def kind_of(statement: object) -> Kind:
     if word == "ROLLBACK" and _TO.search(text, match.end()):
         return Kind.UNDO
     return _KINDS.get(word, Kind.WRITE)
+
+
+def chooses_tenant(statement: object) -> bool:
+    """Whether it sets the connection's schema or database, or a variable as row security uses them."""
+    return isinstance(statement, str) and _TENANT.match(statement) is not None

@@ -154,3 +154,28 @@ async def test_a_view_sees_the_thread_of_sync_to_async(run, connections):
     with transactions.view() as seen:
         assert await sync_to_async(load, thread_sensitive=False)() is None
     assert seen.has_written
+
+
+@pytest.mark.parametrize(
+    ("statement", "has_tenant"),
+    [
+        ("SET search_path = acme", True),
+        ("set session schema 'acme'", True),
+        ("SET app.tenant TO 7", True),
+        ("SELECT set_config('app.tenant', '7', false)", True),
+        ("USE acme", True),
+        ("SET TIME ZONE 'UTC'", False),
+        ("UPDATE product SET product.price = 1", False),
+    ],
+)
+def test_a_connection_that_has_chosen_a_tenant_is_the_callers_own(connections, run, statement, has_tenant):
+    """A refresh would get a new one, and read the rows of another tenant."""
+    with connections["default"].execute_wrapper(lambda *_: None):  # SQLite knows none of them
+        run(statement)
+    assert look().is_in_arguments == has_tenant
+
+
+def test_so_is_a_connection_of_django_tenants(connections):
+    """It chooses its schema only with the next query."""
+    connections["default"].schema_name = "acme"
+    assert look().is_in_arguments

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import contextvars
 import dataclasses
@@ -13,10 +14,13 @@ import types
 
 import aiosqlite
 import flask
+import peewee
 import pytest
 from django.utils.functional import SimpleLazyObject
+from holdfast.patterns import Cached
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._transactions import records
+from holdfast.testing import FakeClient
 from starlette.requests import Request
 from werkzeug.local import LocalProxy
 
@@ -139,3 +143,42 @@ async def test_aiosqlite_is_asked(path):
         cursor = await db.execute(WRITE)
         assert look(db).has_written
         assert look(cursor).has_written
+
+
+def test_peewee_is_asked_through_its_models(path):
+    """The function names neither the database nor its connection."""
+    db = peewee.SqliteDatabase(path)
+    product = type("Product", (peewee.Model,), {"price": peewee.IntegerField()})
+    product.bind(db)
+    with db.connection_context():
+        assert not look(load=lambda: product.get().price).has_written
+        with db.atomic():
+            assert look(load=lambda: product.get().price).has_written
+            assert look(product()).has_written
+
+
+def test_a_connection_in_the_context_is_the_callers_own(db):
+    """A refresh would use it while the request goes on. One of the whole program is not."""
+    variable = contextvars.ContextVar("db")
+    assert not look(load=lambda: db).is_in_arguments
+    token = variable.set(db)
+    assert look(load=lambda: variable.get().cursor()).is_in_arguments
+    assert not look().is_in_arguments
+    variable.reset(token)
+    with flask.Flask(__name__).app_context():
+        flask.g.db = db
+        assert look().is_in_arguments
+
+
+@in_loop
+async def test_get_many_loads_in_turn_through_one_connection(db):
+    """Async drivers and sessions refuse a second query at a time."""
+    tasks = set()
+
+    async def load(key):
+        tasks.add(asyncio.current_task())
+        return db.execute("SELECT ?", [key]).fetchone()[0]
+
+    cache = Cached(FakeClient(), prefix="p/", ttl=60, load=load, cache_timeout=30)
+    assert await cache.get_many([1, 2, 3]) == [1, 2, 3]
+    assert tasks == {asyncio.current_task()}
