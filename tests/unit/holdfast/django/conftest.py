@@ -19,7 +19,7 @@ class Failing(FakeBackend):
     is_down = False
     gate = None
 
-    def is_cut_off(self, group):
+    def is_cut_off(self, group, within_s):
         return self.is_down
 
     async def _carry_out(self, namespace, operation, level):
