@@ -261,9 +261,9 @@ class Cached(Generic[K, V]):
     async def _load_directly(self, wanted: list[Wanted], loader: Loader) -> list[Any]:
         try:
             if self._blocks or is_async(loader.function):
-                result = loader.call(wanted)
+                result = loader.bound(wanted)()
             else:
-                result = await call_in_thread(partial(loader.call, wanted), self._settings.cleanup)
+                result = await call_in_thread(loader.bound(wanted), self._settings.cleanup)
             if inspect.isawaitable(pending := result):
                 result = await (self._caller().call(lambda: pending) if self._blocks else pending)
             return loader.values_of(result, wanted, self._settings.prefix)

@@ -7,7 +7,7 @@ import concurrent.futures
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
 from holdfast.patterns import _transactions as transactions
@@ -16,6 +16,7 @@ from holdfast.patterns._cache.loader import (
     Loader,
     Packer,
     call_in_thread,
+    depth,
     enclosing,
     is_async,
     logged_cleanup,
@@ -25,9 +26,11 @@ from holdfast.patterns._cache.loads import Loads
 from holdfast.patterns._cache.settings import Settings
 from holdfast.patterns._cache.turns import Turn
 from holdfast.patterns._errors import LoadTimeoutError
-from holdfast.patterns._outages.callers import Caller, ThreadCaller
+from holdfast.patterns._outages.callers import Caller, ThreadCaller, called_shallow
 
 T = TypeVar("T")
+
+DEPTH_MAX: Final = 30  # nested async loads in one task; its stack has room for about 80
 
 
 class Filler:
@@ -112,16 +115,18 @@ class Filler:
                     ticket.wanted, value, loader.codec, loader.ttl, ticket.tags
                 )
 
-        def call() -> Awaitable[Any] | None:
-            result = loader.call(wanted)
+        def packed(result: Any) -> Awaitable[Any] | None:
             if inspect.isawaitable(result):
                 return result
             pack(result)
             return None
 
         prefix, cleanup = self._settings.prefix, self._settings.cleanup
-        is_thread = isinstance(caller, ThreadCaller)
-        pending = call() if is_thread or is_async(loader.function) else await call_in_thread(call, cleanup)
+        call, is_thread = loader.bound(wanted), isinstance(caller, ThreadCaller)
+        if is_thread or is_async(loader.function):
+            pending = packed(await called_shallow(call) if is_thread else call())
+        else:
+            pending = await call_in_thread(lambda: packed(call()), cleanup)
         if pending is None:
             return
         if is_thread:  # a plain function has returned a coroutine
@@ -142,7 +147,7 @@ class Filler:
         turn.is_awaiting = True
         try:
             async with asyncio.timeout(self._settings.timeout_s) as limit:
-                return await pending
+                return await (pending if depth() % DEPTH_MAX else asyncio.ensure_future(pending))
         except TimeoutError:
             if limit.expired():
                 raise self._late(turn.mine[0].wanted.key) from None

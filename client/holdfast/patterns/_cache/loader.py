@@ -6,6 +6,7 @@ import contextvars
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 from holdfast._shared.cached_values import ABSENT
@@ -38,6 +39,11 @@ def enclosing(prefix: bytes, keys: frozenset[bytes]) -> Iterator[None]:
 def enclosing_keys(prefix: bytes) -> list[frozenset[bytes]]:
     """The keys of each such block of this cache around the current code."""
     return [keys for known, keys in _enclosing.get() if known == prefix]
+
+
+def depth() -> int:
+    """The number of such blocks of all caches around the current code."""
+    return len(_enclosing.get())
 
 
 def leave_caller() -> None:
@@ -104,10 +110,12 @@ class Loader(NamedTuple):
         """Where a database session may be."""
         return (self.function, *self.args, *self.kwargs.values())
 
-    def call(self, wanted: list[Wanted]) -> Any:
+    def bound(self, wanted: list[Wanted]) -> Callable[[], Any]:
+        """The function with its arguments."""
         if self.kind == "call":
-            return self.function(*self.args, **self.kwargs)
-        return self.function([each.name for each in wanted] if self.kind == "keys" else wanted[0].name)
+            return partial(self.function, *self.args, **self.kwargs)
+        names = [each.name for each in wanted]
+        return partial(self.function, names if self.kind == "keys" else names[0])
 
     def answer_to(self, problem: Exception, key: bytes, settings: Settings) -> Exception | None:
         """What all callers of the key get if the function raises. None: the exception is for one caller."""

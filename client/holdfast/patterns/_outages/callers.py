@@ -12,8 +12,9 @@ import atexit
 import concurrent.futures
 import contextlib
 import threading
+import types
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
@@ -132,8 +133,14 @@ class ThreadCaller(OtherLoopCaller):
 
 def finished(work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine of a `ThreadCaller` in this thread."""
+    outcome: tuple[Any, BaseException | None] | None = None
     try:
-        work.send(None)
+        while True:
+            call = work.send(outcome)  # it suspends only in `called_shallow`
+            try:
+                outcome = call(), None
+            except BaseException as problem:  # noqa: BLE001 - the coroutine raises it
+                outcome = None, problem
     except StopIteration as end:
         result: T = end.value
         return result
@@ -141,9 +148,24 @@ def finished(work: Coroutine[Any, Any, T]) -> T:
         if not (isinstance(problem.__cause__, StopIteration) and str(problem).startswith("coroutine raised")):
             raise
         own = problem.__cause__  # of the user's function; Python has replaced it
-    else:
-        raise AssertionError("a thread's caller blocks, so the coroutine cannot suspend")
+    finally:
+        outcome = None  # an exception would refer to itself through this frame
+        work.close()
     raise own
+
+
+async def called_shallow(call: Callable[[], T]) -> T:
+    """Lets `finished` make the call. So a recursive function does not fill the stack with our frames."""
+    result: T
+    result, problem = await _suspended(call)
+    if problem is not None:
+        raise problem
+    return result
+
+
+@types.coroutine
+def _suspended(call: Callable[[], Any]) -> Generator[Any, Any, Any]:
+    return (yield call)
 
 
 def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Awaitable[None] | None:

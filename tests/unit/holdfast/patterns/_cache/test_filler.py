@@ -405,3 +405,17 @@ async def test_the_exception_of_a_batch_is_no_answer_for_each_of_its_keys():
     await turns(50)
     assert await cache.get(1) == "one"
     assert isinstance(batch.exception(), KeyError)
+
+
+def test_a_function_may_call_itself_250_levels_deep(client):
+    """Python allows 1000 frames, and a level takes three."""
+
+    @cached(client, **PATIENT)
+    def plain(number):
+        return number and 1 + plain(number - 1)
+
+    @cached(client, **{**PATIENT, "prefix": "async/"})
+    async def awaited(number):
+        return number and 1 + await awaited(number - 1)
+
+    assert (plain(250), asyncio.run(awaited(250))) == (250, 250)
