@@ -11,6 +11,7 @@ import asyncio
 import atexit
 import concurrent.futures
 import contextlib
+import inspect
 import threading
 import types
 import weakref
@@ -201,7 +202,7 @@ def check_client(given: object, *, blocks: bool) -> None:
     """Raises InvalidTypeError unless `given` is an `AnyClient` that such callers can use."""
     if isinstance(given, Client) and blocks:
         raise wrong_type("client", "that of `holdfast.connect_blocking()`, as this code is not async", given)
-    if asyncio.iscoroutinefunction(given) or not (
+    if inspect.iscoroutinefunction(given) or not (
         callable(given) or isinstance(given, Client | BlockingClient)
     ):
         raise wrong_type("client", "a connected client, or a plain function that returns one", given)
