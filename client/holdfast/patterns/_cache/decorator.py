@@ -10,7 +10,8 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast
 
-from holdfast._shared.protocol.argument_types import invalid
+from holdfast._process.home_loop import running_loop
+from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.patterns._arguments import Key, full_key
 from holdfast.patterns._cache import tags
 from holdfast.patterns._cache.blocking import CachedInThreads
@@ -35,7 +36,12 @@ class CachedFunction(Protocol[P, R_co]):
     """
 
     counts: Counter[str]
+    __name__: str
 
+    @property
+    def __wrapped__(self) -> Callable[P, R_co]: ...
+    # As a method. Its type cannot tell whether Python passes the instance, the class or neither.
+    def __get__(self, instance: object, owner: type | None = None) -> CachedFunction[..., R_co]: ...
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Any: ...
     def invalidate_all(self) -> Any: ...
@@ -65,6 +71,10 @@ def cached(
     """
 
     def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:
+        if isinstance(function, staticmethod | classmethod):
+            return cast("CachedFunction[P, R_co]", type(function)(decorate(function.__func__)))
+        if not callable(function):
+            raise wrong_type("function", "a function", function, "`@cached(...)` directly above `def`")
         name = getattr(function, "__qualname__", "<>")
         owner = getattr(function, "__self__", None)  # of a bound method; it is not among the arguments
         if prefix is None and ("<" in name or not (owner is None or inspect.ismodule(owner))):
@@ -89,6 +99,7 @@ class _Calls:
         self.cache = cache
         self._function, self._key = function, key
         self._signature = inspect.signature(function)
+        self._hides_async = cache._blocks and is_async(inspect.unwrap(function))
 
     def _wanted(self, args: Any, kwargs: Any, *, with_tags: bool = False) -> Wanted:
         settings, bound = self.cache._settings, self._signature.bind(*args, **kwargs)
@@ -105,7 +116,10 @@ class _Calls:
     def fetch(self, args: Any, kwargs: Any) -> Coroutine[Any, Any, Fetched[Any]]:
         wanted = self._wanted(args, kwargs, with_tags=True)
         copied = functools.partial(self._for_refresh, wanted.key, args, kwargs)
-        loader = Loader(self._function, "call", self.cache._codec, args, kwargs, None, copied)
+        function = (
+            _refusing_coroutines(self._function) if self._hides_async and running_loop() else self._function
+        )
+        loader = Loader(function, "call", self.cache._codec, args, kwargs, None, copied)
         return self.cache._fetch(wanted, loader)
 
     def _for_refresh(self, key: bytes, args: Any, kwargs: Any) -> Loader:
@@ -157,6 +171,21 @@ def _default_prefix(function: Any) -> str:
     if line not in lines:
         lines.append(line)
     return f"{name}/" if line == lines[0] else f"{name}#{lines.index(line) + 1}/"
+
+
+def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
+    """A plain decorator may run an async function itself, or pass its coroutine on. Only the result tells."""
+
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        result = function(*args, **kwargs)
+        if inspect.iscoroutine(result):
+            result.close()
+            advice = "write `@cached(...)` directly above `async def`, or make that decorator async"
+            raise invalid("function", f"is async behind a decorator that is not: {advice}")
+        return result
+
+    return call
 
 
 def _module_of(function: Any) -> str:
