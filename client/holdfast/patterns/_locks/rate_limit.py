@@ -2,18 +2,24 @@
 
 A counter's name is the prefix, the key and a digest of the limit. The digest comes last, so that rights and
 units apply to the name as they do to prefix and key.
+
+Earlier releases had no digest. A window that they have begun goes on under the new name, with its count and
+its end. Only takes in the first `per` after a limit is created look for one.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import inspect
 from collections.abc import Coroutine
 from typing import Any, NamedTuple, TypeVar
 
+from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.protocol.argument_types import wrong_type
-from holdfast._shared.protocol.arguments import INT64_MAX
+from holdfast._shared.protocol.arguments import INT64_MAX, TTL_MS_MIN
+from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
 from holdfast.patterns._locks.awaited import must_be_awaited
@@ -48,6 +54,11 @@ class _FailedOpen(Decision):
     __slots__ = ()
 
 
+class _Window(NamedTuple):
+    used: int
+    left_ms: int
+
+
 class _RateLimit:
     """What the async and the blocking form share."""
 
@@ -75,6 +86,7 @@ class _RateLimit:
         identity = b"%d %d %d" % (len(self._prefix), self._limit, self._per_ms)
         self._suffix = b"#" + hashlib.sha256(identity).hexdigest()[:16].encode()
         self._has_warned = False
+        self._inherits_until_ms = elapsed_ms() + self._per_ms
 
     async def _take(self, key: Key, cost: int) -> Decision:
         name, cost = full_key(self._prefix, key) + self._suffix, count(cost, "cost", self._limit)
@@ -97,25 +109,44 @@ class _RateLimit:
             caller_of(self._client, blocks=self._blocks),
         )
         cluster = caller.cluster
-        await caller.call(lambda: self._answer(cluster, name, cluster.client.delete(name), insists=True))
+        await caller.call(lambda: self._answer(cluster, name, self._end(cluster.client, name), insists=True))
 
     # ---- on the client's event loop ----
 
+    async def _first_window(self, client: Client, name: bytes) -> _Window:
+        """What a counter starts with: the window of an earlier release, or a new one."""
+        if elapsed_ms() < self._inherits_until_ms:
+            with contextlib.suppress(HoldfastError):  # the write that follows reports what matters
+                found = await client.get(name.removesuffix(self._suffix), level=Level.LINEARIZABLE)
+                if found.value and found.value.isdigit() and 0 < found.ttl_ms <= self._per_ms:
+                    return _Window(min(int(found.value), self._limit), max(found.ttl_ms, TTL_MS_MIN))
+        return _Window(0, self._per_ms)
+
+    async def _end(self, client: Client, name: bytes) -> None:
+        if (await self._first_window(client, name)).used:
+            await client.delete(name.removesuffix(self._suffix))
+        await client.delete(name)
+
     async def _decide(self, cluster: Cluster, name: bytes, cost: int) -> Decision:
-        client, insists = cluster.client, not self._fails_open
+        client, insists, first = cluster.client, not self._fails_open, _Window(0, self._per_ms)
 
         async def increment() -> int:
+            nonlocal first
             # The check goes on if this is given up: the client remembers its result for the next request.
             await asyncio.shield(cluster.shards.start(check_never_evicts(client)))
-            return (await client.increment(name, cost, maximum=self._limit, ttl_ms=self._per_ms)).value
+            first = await self._first_window(client, name)
+            done = await client.increment(
+                name, cost, initial=first.used, maximum=self._limit, ttl_ms=first.left_ms
+            )
+            return done.value
 
         try:
             used = await self._answer(cluster, name, increment(), insists=insists)
         except ConditionFailedError:
-            return await self._refusal(cluster, name)
+            return await self._refusal(cluster, name, first)
         return Decision(True, self._limit - used, 0.0)
 
-    async def _refusal(self, cluster: Cluster, name: bytes) -> Decision:
+    async def _refusal(self, cluster: Cluster, name: bytes, first: _Window) -> Decision:
         """The request stays refused if the details cannot be read."""
         reading = cluster.client.get(name, level=Level.LINEARIZABLE)
         try:
@@ -124,7 +155,8 @@ class _RateLimit:
             if not is_outage(problem):
                 raise
             return Decision(False, 0, self._per_ms / 1000)
-        return Decision(False, max(0, self._limit - int(found.value or 0)), max(1, found.ttl_ms) / 1000)
+        window = first if first.used and not found else _Window(int(found.value or 0), found.ttl_ms)
+        return Decision(False, max(0, self._limit - window.used), max(1, window.left_ms) / 1000)
 
     async def _answer(
         self, cluster: Cluster, name: bytes, work: Coroutine[Any, Any, T], *, insists: bool

@@ -40,7 +40,7 @@ def test_fail_open_allows_only_what_the_cluster_cannot_decide(caplog):
         assert decisions == [(True, 0, 0)] * 3
         assert [each.failed_open for each in decisions] == [True, True, False]
         assert caplog.text.count("lets requests pass") == 1
-        client.fail_next("get", Reason.NO_QUORUM)
+        client.fail_next("get", Reason.NO_QUORUM, times=2)
         assert not limit.take()
         for reason in (Reason.PERMISSION_DENIED, Reason.WRONG_TYPE):
             client.fail_next("increment", reason)
@@ -58,3 +58,18 @@ def test_a_forgotten_await_lets_nobody_pass():
     assert asyncio.run(limit.take())
     with mock.patch.object(RateLimit, "take") as take:
         assert isinstance(take, mock.AsyncMock)
+
+
+@pytest.mark.parametrize("used", [2, 3])
+def test_a_window_of_an_earlier_release_goes_on(used):
+    """Its counter was named by prefix and key alone. It cannot be that of a shorter limit."""
+    with FakeBlockingClient() as client:
+        for key in ("anna", "bob"):
+            client.increment(f"a/{key}", used, ttl=40)
+        limit = limit_of(client, limit=3)
+        assert [limit.take("anna") for _ in range(4 - used)] == [(True, 0, 0), (False, 0, 40)][used - 2 :]
+        assert limit_of(client, per=30).take("anna")
+        limit.reset("bob")
+        assert limit.take("bob") == (True, 2, 0)
+        client.advance(40_001)
+        assert limit.take("anna") == (True, 2, 0)
