@@ -16,6 +16,7 @@ from django.conf import settings
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
+from django.utils.connection import ConnectionProxy
 
 from holdfast.patterns._transactions import search
 from holdfast.patterns._transactions.records import Transaction, use
@@ -33,7 +34,7 @@ def install() -> None:
     for name in ("execute", "executemany", "callproc"):
         _wrap(CursorWrapper, name, _execute)
     search.recognize("django.BaseDatabaseWrapper", _readers)
-    search.recognize("django.CursorWrapper", lambda cursor: _readers(cursor.db))
+    search.recognize("django.CursorWrapper", lambda cursor: _readers(_db_of(cursor)))
 
 
 def use_connections() -> None:
@@ -62,6 +63,12 @@ def _wrap(owner: type, name: str, around: Callable[..., Any]) -> None:
         return around(method, *args, **kwargs)
 
     setattr(owner, name, wrapper)
+
+
+def _db_of(cursor: Any) -> Any:
+    """A program may make a cursor with `django.db.connection`, which only stands for the connection."""
+    db = cursor.db
+    return connections[db.alias] if isinstance(db, ConnectionProxy) else db
 
 
 def _is_manual(db: Any) -> bool:
@@ -99,7 +106,7 @@ def _end(db: Any, *, may_be_committed: bool, is_committed: bool = False) -> None
 
 def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any) -> Any:
     statement = args[0] if args else kwargs.get("sql")
-    db, kind = cursor.db, kind_of(statement)
+    db, kind = _db_of(cursor), kind_of(statement)
     if chooses_tenant(statement):
         _with_tenant.add(db)
     if transaction := _transaction_of(db):

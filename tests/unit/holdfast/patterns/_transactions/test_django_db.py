@@ -10,7 +10,9 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.conf import UserSettingsHolder, global_settings, settings
 from django.db import OperationalError, transaction
+from django.db.backends.utils import CursorWrapper
 from django.db.utils import ConnectionHandler
+from django.utils.connection import ConnectionProxy
 from holdfast._process.elapsed import elapsed_ms
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._transactions import django_db
@@ -179,3 +181,12 @@ def test_so_is_a_connection_of_django_tenants(connections):
     """It chooses its schema only with the next query."""
     connections["default"].schema_name = "acme"
     assert look().is_in_arguments
+
+
+def test_a_cursor_made_with_the_proxy_of_a_connection_is_followed(connections):
+    """`django.db.connection` is such a proxy, and cannot be hashed."""
+    proxy = ConnectionProxy(connections, "default")
+    with transaction.atomic(), CursorWrapper(proxy.connection.cursor(), proxy) as cursor:
+        cursor.execute(WRITE)
+        assert look(cursor).has_written
+    assert not look(cursor).has_written
