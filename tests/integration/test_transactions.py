@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import functools
+import importlib
 import threading
 import types
 
@@ -184,3 +186,31 @@ def test_an_uncommitted_row_of_pg8000_is_not_stored(server, client):
         assert amount() == 20
         db.rollback()
         assert (amount(), amount(), amount.counts["cluster"]) == (10, 10, 1)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.parametrize(
+    ("before", "is_stored"),
+    [
+        ("SELECT 1", True),
+        ("INSERT INTO written VALUES (1)", False),
+        ("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", False),
+    ],
+)
+def test_a_plain_connection_that_only_reads_fills_the_cache(server, client, driver, before, is_stored):
+    """Without autocommit it stays in a transaction after any read. That transaction goes on."""
+    url = server.url.replace("+psycopg", "")
+    with contextlib.closing(importlib.import_module(driver).connect(url)) as connection:
+        cursor = connection.cursor()
+        cursor.execute("CREATE TEMPORARY TABLE written (id int)")
+        connection.commit()
+
+        @cached(client, ttl=300, prefix="plain/", cache_timeout=30)
+        def count():
+            cursor.execute("SELECT count(*) FROM written")
+            return cursor.fetchone()[0]
+
+        cursor.execute(before)
+        assert count() == count() == before.startswith("INSERT")
+        assert count.counts["loads"] == (1 if is_stored else 2)
+        assert connection.info.transaction_status == 2

@@ -1,15 +1,23 @@
 """Asks the connections of database drivers whether they are in a transaction.
 
-Drivers have no hooks, so nothing more is known: a transaction that is open counts as one that has written.
+Drivers have no hooks, so a transaction that is open counts as one that has written. Only PostgreSQL is
+asked for more, because by default psycopg stays in a transaction after any read.
 """
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from holdfast.patterns._transactions.records import Reader, warn_once
+
+# A transaction gets its id at its first write. At this level, each statement sees all earlier commits.
+_ONLY_READS: Final = (
+    "SELECT WHERE pg_current_xact_id_if_assigned() IS NULL"
+    " AND current_setting('transaction_isolation') = 'read committed'"
+)
 
 
 class DriverConnection:
@@ -19,7 +27,8 @@ class DriverConnection:
 
     def __init__(self, connection: Any, is_open: Callable[[Any], object]) -> None:
         self.connection, self._ask = connection, is_open
-        self._was_open = self._is_open()
+        self._had_written = self._is_open()
+        self._may_ask = self._had_written and is_open is _psycopg
         self._changes = self._count_changes()
 
     def _is_open(self) -> bool:
@@ -36,14 +45,16 @@ class DriverConnection:
 
     @property
     def has_written(self) -> bool:
-        if self._was_open:
+        if self._may_ask:  # views come here before the load; other searches must not cause a query
+            self._may_ask, self._had_written = False, not _only_reads(self.connection)
+        if self._had_written:
             driver = type(self.connection).__module__.partition(".")[0]
             warn_once(
                 f"A value was not cached, because a connection of {driver} was in a "
                 "transaction, which may have uncommitted or outdated rows. If that is always so, use "
                 "autocommit, or commit before you call the cached function."
             )
-        return self._was_open or (self._is_open() and self._count_changes() != self._changes)
+        return self._had_written or (self._is_open() and self._count_changes() != self._changes)
 
 
 def _of(is_open: Callable[[Any], object], attribute: str = "") -> Callable[[Any], tuple[Reader, ...]]:
@@ -57,6 +68,24 @@ def _sqlite(connection: Any) -> object:
 def _psycopg(connection: Any) -> object:
     status = connection.info.transaction_status
     return status in (2, 3) or (status == 1 and not connection.autocommit)  # INTRANS, INERROR; ACTIVE
+
+
+def _only_reads(connection: Any) -> bool:
+    """Whether the transaction of psycopg or psycopg2 reads what a new one would read.
+
+    A query that fails would abort it. So only PostgreSQL 14 and later is asked; it sends `in_hot_standby`.
+    """
+    try:
+        info = connection.info
+        is_known = info.parameter_status("in_hot_standby") and not info.parameter_status("crdb_version")
+        is_async = inspect.iscoroutinefunction(connection.commit) or getattr(connection, "async_", False)
+        if is_async or not is_known or info.transaction_status != 2:
+            return False
+        with connection.cursor() as cursor:
+            cursor.execute(_ONLY_READS)
+            return bool(cursor.rowcount == 1)
+    except Exception:  # noqa: BLE001 - the function meets the same failure, and raises it
+        return False
 
 
 def _asyncpg(connection: Any) -> object:
