@@ -93,7 +93,7 @@ IMPURE = {
 # Library -> the modules that may import it.
 STOPS_AT = {
     "pysyncobj": ("holdfast_raft.consensus.engine",),
-    "prometheus_client": ("holdfast_node.monitoring.metrics", "holdfast.patterns._cache.metrics"),
+    "prometheus_client": ("holdfast_node.monitoring.metrics", "holdfast.patterns._loading.metrics"),
     "click": ("holdfast_cli", "holdfast_cli.*", "holdfast_chaos.cli"),
     "rich": ("holdfast_cli", "holdfast_cli.*"),
     "jsonschema_rs": ("holdfast._shared.documents.schema",),

@@ -21,7 +21,7 @@ from holdfast.django._operations import Operations
 from holdfast.django._options import options_of
 from holdfast.django._values import KEY_MAX, MISSING, lifetime_ms, loads, prefix_of, shortened
 from holdfast.patterns import BlockingLock, Lease
-from holdfast.patterns._cache import switch
+from holdfast.patterns._caches import switch
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
 
 P = ParamSpec("P")

@@ -9,11 +9,11 @@ from typing import Any
 from holdfast._shared.protocol.arguments import TTL_MS_MAX
 from holdfast.django._store import Store
 from holdfast.django._values import MISSING, dumps, loads
-from holdfast.patterns._cache.entries import Entry, Fetched, Wanted
-from holdfast.patterns._cache.filler import Filler
-from holdfast.patterns._cache.loader import Loader, Packer, Prepared
-from holdfast.patterns._cache.reader import Reader
-from holdfast.patterns._cache.settings import Settings
+from holdfast.patterns._caches.reader import Reader
+from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
+from holdfast.patterns._loading.filler import Filler
+from holdfast.patterns._loading.loader import Loader, Packer, Prepared
+from holdfast.patterns._loading.settings import Settings
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._values.codec import Codec
 from holdfast.types import Reading

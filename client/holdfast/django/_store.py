@@ -17,7 +17,7 @@ from holdfast.client import Client
 from holdfast.django._options import Options
 from holdfast.django._values import INT64, MISSING, data_of, dumps, loads
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._cache.markers import PLACEHOLDER_MS
+from holdfast.patterns._loading.markers import PLACEHOLDER_MS
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope

@@ -7,12 +7,10 @@ Each class has a blocking form, and all work on the fakes of `holdfast.testing`.
 docs/guide/locks.md.
 """
 
-from holdfast.patterns._cache.blocking import BlockingCached
-from holdfast.patterns._cache.cached import Cached
-from holdfast.patterns._cache.decorator import cached
-from holdfast.patterns._cache.entries import Fetched
-from holdfast.patterns._cache.metrics import export_metrics
-from holdfast.patterns._cache.switch import bypass
+from holdfast.patterns._caches.blocking import BlockingCached
+from holdfast.patterns._caches.cached import Cached
+from holdfast.patterns._caches.decorator import cached
+from holdfast.patterns._caches.switch import bypass
 from holdfast.patterns._errors import (
     BadValueError,
     ChangedValueWarning,
@@ -26,6 +24,8 @@ from holdfast.patterns._errors import (
     PatternError,
     StoreError,
 )
+from holdfast.patterns._loading.entries import Fetched
+from holdfast.patterns._loading.metrics import export_metrics
 from holdfast.patterns._locks.leases import Lease
 from holdfast.patterns._locks.rate_limit import BlockingRateLimit, Decision, RateLimit
 from holdfast.patterns._locks.semaphores import BlockingLock, BlockingSemaphore, Lock, Semaphore

@@ -17,8 +17,8 @@ from holdfast.patterns._outages.cluster import Cluster
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.testing import FakeBackend, FakeClient
 
-from tests.unit.holdfast.patterns._cache.test_cached import in_loop, no_pauses  # noqa: F401
-from tests.unit.holdfast.patterns._cache.test_filler import turns
+from tests.unit.holdfast.patterns._caches.test_cached import in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._loading.test_filler import turns
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 
 

@@ -22,11 +22,11 @@ from holdfast.patterns import (
     Serializer,
     cached,
 )
-from holdfast.patterns._cache.loads import Loads
-from holdfast.patterns._cache.markers import PLACEHOLDER_MS
+from holdfast.patterns._loading.loads import Loads
+from holdfast.patterns._loading.markers import PLACEHOLDER_MS
 from holdfast.testing import FakeBlockingClient, FakeClient
 
-from tests.unit.holdfast.patterns._cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._caches.test_cached import Database, in_loop, no_pauses  # noqa: F401
 
 PATIENT = {"prefix": "f/", "ttl": 60, "cache_timeout": 30}
 
@@ -232,7 +232,7 @@ def test_a_load_that_ends_after_its_timeout_is_stored(client):
 @in_loop
 async def test_a_load_that_hangs_does_not_stop_others_for_ever(monkeypatch):
     """Neither in its process nor in another one."""
-    monkeypatch.setattr("holdfast.patterns._cache.settings.WAIT_S", 0.05)
+    monkeypatch.setattr("holdfast.patterns._loading.settings.WAIT_S", 0.05)
     db = Database()
     here, there = db.cache(), db.cache()
     hanging = await db.begin_load(here)

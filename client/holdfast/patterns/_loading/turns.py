@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from holdfast.patterns._cache.entries import Entry, Wanted
+from holdfast.patterns._loading.entries import Entry, Wanted
 from holdfast.types import Reading
 
 

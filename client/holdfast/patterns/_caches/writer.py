@@ -10,19 +10,20 @@ from functools import partial
 from typing import Any, Final
 
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._cache import switch, tags
-from holdfast.patterns._cache.entries import Wanted
-from holdfast.patterns._cache.filler import Filler
-from holdfast.patterns._cache.loader import (
+from holdfast.patterns._caches import switch
+from holdfast.patterns._errors import StoreError, noted_on
+from holdfast.patterns._loading import tags
+from holdfast.patterns._loading.entries import Wanted
+from holdfast.patterns._loading.filler import Filler
+from holdfast.patterns._loading.loader import (
     call_in_thread,
     enclosing,
     enclosing_keys,
     is_async,
     runs_in_caller,
 )
-from holdfast.patterns._cache.settings import Settings, Ttl
-from holdfast.patterns._cache.source import Source
-from holdfast.patterns._errors import StoreError, noted_on
+from holdfast.patterns._loading.settings import Settings, Ttl
+from holdfast.patterns._loading.source import Source
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._values.codec import Codec

@@ -19,15 +19,15 @@ from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import ABSENT
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._cache import metrics, tags
-from holdfast.patterns._cache.entries import Entry, Fetched, Wanted, entry_of
-from holdfast.patterns._cache.filler import Filler
-from holdfast.patterns._cache.loader import Loader, enclosing_keys, leave_caller
-from holdfast.patterns._cache.loads import Loads
-from holdfast.patterns._cache.markers import CLAIM_MS
-from holdfast.patterns._cache.settings import Settings
-from holdfast.patterns._cache.turns import Ticket, Turn
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
+from holdfast.patterns._loading import metrics, tags
+from holdfast.patterns._loading.entries import Entry, Fetched, Wanted, entry_of
+from holdfast.patterns._loading.filler import Filler
+from holdfast.patterns._loading.loader import Loader, enclosing_keys, leave_caller
+from holdfast.patterns._loading.loads import Loads
+from holdfast.patterns._loading.markers import CLAIM_MS
+from holdfast.patterns._loading.settings import Settings
+from holdfast.patterns._loading.turns import Ticket, Turn
 from holdfast.patterns._locks.leases import renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster

@@ -14,9 +14,9 @@ from holdfast._shared.threads import Threads
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import full_key
-from holdfast.patterns._cache.entries import Entry, Wanted
-from holdfast.patterns._cache.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError
+from holdfast.patterns._loading.entries import Entry, Wanted
+from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.patterns._outages.shards import log
 from holdfast.patterns._values.codec import Codec

@@ -14,16 +14,17 @@ from contextvars import ContextVar
 import pytest
 from holdfast import Outcome
 from holdfast.patterns import Cached, InvalidationError, LoadError
-from holdfast.patterns._cache import loads, markers, reader, tags
-from holdfast.patterns._cache.turns import Shared
+from holdfast.patterns._caches import reader
+from holdfast.patterns._loading import loads, markers, tags
+from holdfast.patterns._loading.turns import Shared
 from holdfast.patterns._outages import invalidations, shards
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._transactions import records
 from holdfast.patterns._transactions.statements import Kind
 from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.patterns._cache.test_cached import no_pauses  # noqa: F401
-from tests.unit.holdfast.patterns._cache.test_filler import turns
+from tests.unit.holdfast.patterns._caches.test_cached import no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._loading.test_filler import turns
 
 KEYS = (0, 1, 2)
 TAGGED = (1, 2)

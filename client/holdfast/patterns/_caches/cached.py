@@ -19,13 +19,15 @@ from holdfast._shared.protocol.argument_types import invalid, real
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed
-from holdfast.patterns._cache import switch
-from holdfast.patterns._cache import tags as tag_keys
-from holdfast.patterns._cache.entries import Fetched, Wanted
-from holdfast.patterns._cache.filler import Filler
-from holdfast.patterns._cache.loader import Loader, call_in_thread, is_async
-from holdfast.patterns._cache.reader import Reader
-from holdfast.patterns._cache.settings import (
+from holdfast.patterns._caches import switch
+from holdfast.patterns._caches.reader import Reader
+from holdfast.patterns._caches.writer import Writer
+from holdfast.patterns._errors import InvalidationError, PatternError
+from holdfast.patterns._loading import tags as tag_keys
+from holdfast.patterns._loading.entries import Fetched, Wanted
+from holdfast.patterns._loading.filler import Filler
+from holdfast.patterns._loading.loader import Loader, call_in_thread, is_async
+from holdfast.patterns._loading.settings import (
     Exceptions,
     Options,
     Settings,
@@ -34,8 +36,6 @@ from holdfast.patterns._cache.settings import (
     check_function,
     fresh_ms,
 )
-from holdfast.patterns._cache.writer import Writer
-from holdfast.patterns._errors import InvalidationError, PatternError
 from holdfast.patterns._outages.callers import AnyClient, Caller, caller_of, check_client
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, is_outage

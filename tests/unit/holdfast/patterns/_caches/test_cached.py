@@ -26,7 +26,8 @@ from holdfast.patterns import (
     StoreError,
     cached,
 )  # fmt: skip
-from holdfast.patterns._cache import loads, markers, reader
+from holdfast.patterns._caches import reader
+from holdfast.patterns._loading import loads, markers
 from holdfast.patterns._locks import leases
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
 

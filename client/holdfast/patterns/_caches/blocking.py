@@ -8,9 +8,9 @@ from functools import wraps
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack
 
 from holdfast.patterns._arguments import Key
-from holdfast.patterns._cache.cached import Cached, K, V
-from holdfast.patterns._cache.entries import Fetched
-from holdfast.patterns._cache.settings import Options, Ttl
+from holdfast.patterns._caches.cached import Cached, K, V
+from holdfast.patterns._loading.entries import Fetched
+from holdfast.patterns._loading.settings import Options, Ttl
 from holdfast.patterns._outages.callers import AnyClient, finished
 
 P = ParamSpec("P")

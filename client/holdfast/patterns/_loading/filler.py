@@ -11,8 +11,9 @@ from typing import Any, Final, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._cache import metrics
-from holdfast.patterns._cache.loader import (
+from holdfast.patterns._errors import LoadTimeoutError
+from holdfast.patterns._loading import metrics
+from holdfast.patterns._loading.loader import (
     Loader,
     Packer,
     call_in_thread,
@@ -22,10 +23,9 @@ from holdfast.patterns._cache.loader import (
     logged_cleanup,
     runs_in_caller,
 )
-from holdfast.patterns._cache.loads import Loads
-from holdfast.patterns._cache.settings import Settings
-from holdfast.patterns._cache.turns import Turn
-from holdfast.patterns._errors import LoadTimeoutError
+from holdfast.patterns._loading.loads import Loads
+from holdfast.patterns._loading.settings import Settings
+from holdfast.patterns._loading.turns import Turn
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, called_shallow
 
 T = TypeVar("T")

@@ -9,8 +9,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from holdfast.patterns._cache.settings import WAIT_S, Settings
 from holdfast.patterns._errors import CircuitOpenError
+from holdfast.patterns._loading.settings import WAIT_S, Settings
 
 _FAILURE_NAMES: Final = frozenset({
     "OperationalError", "InterfaceError",  # the drivers of PEP 249, and the ORMs above them

@@ -13,12 +13,12 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast
 from holdfast._process.home_loop import running_loop
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.patterns._arguments import Key, full_key
-from holdfast.patterns._cache import tags
-from holdfast.patterns._cache.blocking import CachedInThreads
-from holdfast.patterns._cache.cached import Cached
-from holdfast.patterns._cache.entries import Fetched, Wanted
-from holdfast.patterns._cache.loader import Loader, is_async
-from holdfast.patterns._cache.settings import Options, Ttl
+from holdfast.patterns._caches.blocking import CachedInThreads
+from holdfast.patterns._caches.cached import Cached
+from holdfast.patterns._loading import tags
+from holdfast.patterns._loading.entries import Fetched, Wanted
+from holdfast.patterns._loading.loader import Loader, is_async
+from holdfast.patterns._loading.settings import Options, Ttl
 from holdfast.patterns._outages.callers import AnyClient, finished
 from holdfast.patterns._values import arguments
 

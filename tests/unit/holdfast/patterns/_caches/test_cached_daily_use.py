@@ -10,11 +10,11 @@ import prometheus_client
 import pytest
 from holdfast import InvalidError, Reason
 from holdfast.patterns import BlockingCached, Cached, LoadError, PatternError, bypass, cached, export_metrics
-from holdfast.patterns._cache import metrics
+from holdfast.patterns._loading import metrics
 from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.patterns._cache.test_cached import Database, in_loop, no_pauses  # noqa: F401
-from tests.unit.holdfast.patterns._cache.test_filler import PATIENT, client, turns  # noqa: F401
+from tests.unit.holdfast.patterns._caches.test_cached import Database, in_loop, no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._loading.test_filler import PATIENT, client, turns  # noqa: F401
 
 # ruff: noqa: F811 - imported fixtures
 

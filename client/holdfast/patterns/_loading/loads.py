@@ -24,12 +24,12 @@ from typing import Any, Final
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import LOADING
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._cache import markers, tags
-from holdfast.patterns._cache.markers import CLAIM_MS, PLACEHOLDER_MS
-from holdfast.patterns._cache.settings import Settings
-from holdfast.patterns._cache.source import Source, is_failure
-from holdfast.patterns._cache.turns import Shared, Ticket, Turn
 from holdfast.patterns._errors import LoadError, LoadTimeoutError
+from holdfast.patterns._loading import markers, tags
+from holdfast.patterns._loading.markers import CLAIM_MS, PLACEHOLDER_MS
+from holdfast.patterns._loading.settings import Settings
+from holdfast.patterns._loading.source import Source, is_failure
+from holdfast.patterns._loading.turns import Shared, Ticket, Turn
 from holdfast.patterns._locks.leases import pauses, renew
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster

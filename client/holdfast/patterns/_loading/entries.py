@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
 
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED, jittered
-from holdfast.patterns._cache.settings import NEGATIVE_MS, Settings
+from holdfast.patterns._loading.settings import NEGATIVE_MS, Settings
 from holdfast.types import Reading
 
 V = TypeVar("V")

@@ -1,1 +1,0 @@
-"""A cache in front of a database. See docs/design/caching.md."""
