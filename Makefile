@@ -73,7 +73,7 @@ conformance: setup ## six gRPC clients, directly, with TLS, through nginx and HA
 	$(PY) -m tests.conformance $(ARGS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
-outages: setup ## Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 3 min (ARGS=--help)
+outages: setup ## Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 8 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=COMMIT (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)

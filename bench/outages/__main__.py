@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import json
 import math
 import shutil
@@ -43,6 +44,7 @@ def parse() -> argparse.Namespace:
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=f"{text} (default: %(default)s)")
     parser.add_argument("--out", type=Path, default=Path(".cache/outages"), help="for logs and all requests")
+    parser.add_argument("--together", action="store_true", help="all services at once; needs four cores")
     options = parser.parse_args()
     if min(options.rate, options.outage) < 1 or min(options.workers, options.calm) < 2:
         parser.error("--rate and --outage must be at least 1, --workers and --calm at least 2")
@@ -72,16 +74,16 @@ async def under_load(
 
 
 def measure(
-    cache_name: str, database_url: str, options: argparse.Namespace
+    cache_name: str, names: list[str], database_url: str, options: argparse.Namespace
 ) -> Iterator[tuple[str, list[judge.Figures]]]:
-    """Runs all services at once on one cache. Yields the figures of each."""
+    """Runs these services at once on one cache. Yields the figures of each."""
     services.fill(database_url)
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         cache = stack.enter_context(CACHES[cache_name](home))
         back(cache, cache.nodes)
         running = []
-        for name in options.services:
+        for name in names:
             log = options.out.resolve() / f"{name}-{cache_name}.log"
             running.append(
                 stack.enter_context(services.running(name, options.workers, log, database_url, cache.url))
@@ -111,8 +113,9 @@ def main() -> int:
     options, steal, has_failed = parse(), StealMeter(), False
     options.out.mkdir(parents=True, exist_ok=True)
     with postgres.Postgres() as database:
-        for cache in options.caches:
-            for name, rows in measure(cache, database.url, options):
+        groups = [options.services] if options.together else [[name] for name in options.services]
+        for cache, names in itertools.product(options.caches, groups):
+            for name, rows in measure(cache, names, database.url, options):
                 library = "Holdfast" if cache == "holdfast" else services.PEERS[name]
                 print(f"\n{name} with {library}; times in seconds\n{table(rows)}")
                 broken = [f"{row.fault}: {text}" for row in rows for text in judge.broken_promises(row)]

@@ -30,6 +30,7 @@ ENVIRONMENT = {
     "holdfast_cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast_cli/context_file.py": "where the contexts of the command line are",
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS and HOLDFAST_DIRECT, if the program does not say",
+    "holdfast/patterns/_caches/switch.py": "HOLDFAST_CACHE, which turns caching off without a deployment",
     "holdfast/_shared/network/settings.py": "the credentials of a client, if the program gives none",
     "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",
 }
