@@ -6,6 +6,7 @@ As a program, it writes once more and prints what it then reads, with whichever 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import sys
 from dataclasses import asdict
@@ -63,6 +64,8 @@ def _connect(endpoints: str, namespace: str, token: str | None = None) -> Any:
 def _caches(client: holdfast.Client, when: str, load: Any) -> tuple[Cached[str, Any], Cached[str, bytes]]:
     seconds = 3600
     settings = {"prefix": f"{when}/cached/", "load": load, "ttl": seconds, "negative_ttl": seconds}
+    if "cache_timeout" in inspect.signature(Cached).parameters:  # a slow machine is no outage
+        settings["cache_timeout"] = WITHIN_S
     return Cached(client, **settings), Cached(client, serializer=BYTES, **settings)
 
 

@@ -135,7 +135,8 @@ def test_a_mistake_reaches_all_calls_is_logged_once_and_can_be_mended(monkeypatc
             return failures
 
     assert {failure.reason for failure in asyncio.run(run())} == {Reason.BAD_TOKEN}
-    assert len([line for line in caplog.records if line.levelno >= logging.WARNING]) == 1
+    own = [line for line in caplog.records if line.name.startswith("holdfast")]  # the scripted nodes log too
+    assert len([line for line in own if line.levelno >= logging.WARNING]) == 1
 
 
 @pytest.mark.parametrize(

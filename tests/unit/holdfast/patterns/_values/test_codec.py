@@ -413,3 +413,10 @@ def test_serializers_do_not_mix():
         Codec("json", None)
     with pytest.raises(ValueError, match="another serializer"):
         Codec(TEXT, None).decode(Codec(None, None).encode((1,), b"k").data)
+
+
+def test_stored_text_is_not_taken_for_base64():
+    """Earlier versions could not store bytes as JSON, so their value is read as it is."""
+    codec = Codec(bytes, None)
+    assert [codec.decode(b'"abcd"'), codec.decode(b'{"a":1}')] == ["abcd", {"a": 1}]
+    assert codec.decode(codec.encode(b"\xff", b"key").data) == b"\xff"
