@@ -250,6 +250,7 @@ def test_the_test_with_the_fake_passes(tmp_path):
         refusing.bind(("127.0.0.1", 0))
         program = Program(tmp_path, f"127.0.0.1:{refusing.getsockname()[1]}")
         program.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+        program.environment.pop("PYTEST_ADDOPTS", None)  # options of the outer run
 
         assert "1 passed" in program.run("-m", "pytest", "test_api.py")
 
