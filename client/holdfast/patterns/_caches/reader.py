@@ -196,6 +196,8 @@ class Reader:
     # ---- refreshing in the background ----
 
     def _is_due(self, key: bytes, reading: Reading, entry: Entry) -> bool:
+        if key in self._refreshing:
+            return False
         settings = self._settings
         ahead_ms = settings.ahead and settings.ahead * entry.fresh_ms(key, settings)
         return reading.ttl_ms <= settings.stale_ms + ahead_ms and entry.data != ABSENT
