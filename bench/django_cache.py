@@ -35,7 +35,8 @@ def hit_us(get: Callable[[str], object], calls: int) -> tuple[float, float]:
 def compare(cache_of: Callable[[str], object]) -> None:
     def measured(alias: str) -> tuple[float, float]:
         cache = cache_of(alias)
-        return hit_us(lambda key: cache.get(key), CALLS * (10 if alias == "near" else 1))  # noqa: PLW0108
+        calls = CALLS * (10 if alias == "near" else 1)
+        return hit_us(lambda key: cache.get(key), calls)  # noqa: PLW0108 - the proxy's lookup counts too
 
     rounds = [{alias: measured(alias) for alias in settings.CACHES} for _ in range(ROUNDS)]
     for alias in settings.CACHES:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from holdfast import connect
-from holdfast._shared.threads import Threads
+from holdfast._shared.threads import in_new_thread
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.bench.counts import Counts
@@ -60,12 +60,12 @@ async def work() -> None:
 
 
 async def _run(generator: Generator, plan: Plan) -> None:
-    started, threads = asyncio.Event(), Threads()  # the loops of Windows cannot wait for stdin
+    started = asyncio.Event()
 
     async def follow_commands() -> None:
-        if await threads.call(_command) == b"go\n":
+        if await in_new_thread(_command) == b"go\n":  # the loops of Windows cannot wait for stdin
             started.set()
-            await threads.call(_command)
+            await in_new_thread(_command)
         generator.stop()
         started.set()
 

@@ -14,7 +14,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
-from holdfast._shared.threads import Threads
+from holdfast._shared.threads import in_new_thread
 from holdfast.patterns import BYTES, BadValueError
 from holdfast.patterns._values.codec import Codec
 from holdfast.patterns._values.default import ROW, TAGGED
@@ -37,7 +37,7 @@ async def pages(url: str, query: str, prefix: bytes, size: int, at: Any, seriali
         note("the state is of an earlier version: beginning again, which changes no key that exists")
     spool = _Spool(prefix, serializer)
     fill = partial(drivers.execute, engine, query, spool.fill, keeps_json_text=serializer == "text")
-    filling = asyncio.ensure_future(Threads().call(fill))
+    filling = asyncio.ensure_future(in_new_thread(fill))
     try:
         while not (await asyncio.wait([filling], timeout=_POLL_S))[0]:
             if time.monotonic() > spool.heard + SILENCE_S:

@@ -13,7 +13,7 @@ import click
 from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text_files import TextFileError
-from holdfast._shared.threads import Threads
+from holdfast._shared.threads import in_new_thread
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
@@ -44,7 +44,7 @@ async def of_file(path: Path, asked: Asked, prefix: bytes, size: int, done: int 
         with click.open_file(path, "rb") as source:
             # Without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
             raw: Any = getattr(source, "raw", source)
-            file = await Threads().call(partial(open_file, raw, asked, remarks.add))
+            file = await in_new_thread(partial(open_file, raw, asked, remarks.add))
             async with aclosing(batches(file._replace(rows=rest(file.rows)))) as found:
                 async for batch in found:
                     for first in range(0, len(batch), size):

@@ -76,7 +76,7 @@ class PythonChannel:
     def unary_unary(self, method: str) -> Callable[..., Awaitable[bytes]]:
         """A function that makes a call and returns its response."""
 
-        async def call(request: bytes, *, timeout: float, metadata: Metadata) -> bytes:  # noqa: ASYNC109
+        async def call(request: bytes, *, timeout: float, metadata: Metadata) -> bytes:  # noqa: ASYNC109 - grpcio's name
             limit = ("grpc-timeout", f"{max(1, round(1000 * timeout))}m")
             started = self._call(method, request, metadata=(limit, *metadata))
             try:

@@ -214,8 +214,7 @@ class Reader:
         key, cluster = ticket.wanted.key, caller.cluster
         source = self.loads_of(cluster).source
         return (
-            key not in self._refreshing
-            and len(self._refreshing) < REFRESHES_MAX
+            len(self._refreshing) < REFRESHES_MAX
             and cluster.client._backend.clock_ms() >= self._tried.get((key, ticket.seen.revision), 0)
             and not source.slots.are_taken  # callers that have no value come first
             and not (source.refusal(key) or cluster.shards.is_down(key))

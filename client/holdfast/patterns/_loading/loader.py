@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Literal, NamedTuple
 
 from holdfast._shared.cached_values import ABSENT
-from holdfast._shared.threads import Threads
+from holdfast._shared.threads import in_new_thread
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import full_key
@@ -66,16 +66,16 @@ def runs_in_caller(caller: Caller, function: object, settings: Settings) -> bool
 async def call_in_thread(call: Callable[[], Any], cleanup: Callable[[], object] | None) -> Any:
     """Returns what `call` returns, also if that is awaitable. A new thread has no old transaction."""
 
-    def job() -> tuple[Any]:
+    def job() -> Any:
         try:
-            return (call(),)
+            return call()
         finally:
             if cleanup is not None and not is_async(cleanup):
                 with logged_cleanup():
                     cleanup()
             transactions.end_thread()
 
-    return (await Threads(idle_s=0).call(job))[0]
+    return await in_new_thread(job)
 
 
 @contextmanager

@@ -1,1 +1,1 @@
-"""Lets a program go on while its cluster does not answer. See docs/design/caching.md."""
+"""Keeps a program running during an outage of its cluster. See docs/design/caching.md."""

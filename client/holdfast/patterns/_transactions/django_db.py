@@ -45,7 +45,7 @@ def use_connections() -> None:
 
 
 def has_tenant() -> bool:
-    """Whether a connection of this thread has chosen one. django-tenants sets `schema_name`."""
+    """Whether a connection of this thread has chosen a tenant. django-tenants sets `schema_name`."""
     own = connections.all(initialized_only=True) if settings.configured else ()
     return any(db in _with_tenant or hasattr(db, "schema_name") for db in own)
 
@@ -114,7 +114,7 @@ def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any)
     result = method(cursor, *args, **kwargs)
     if kind is Kind.BEGIN and transaction is None:
         _begin(db)
-        if db.vendor != "sqlite":  # there, `atomic` sends it, and it takes no snapshot
+        if db.vendor != "sqlite":  # SQLite's `atomic` sends BEGIN, which takes no snapshot
             _open[db].will_run(kind)
     elif kind in (Kind.COMMIT, Kind.ROLLBACK):
         _end(db, may_be_committed=kind is Kind.COMMIT)
@@ -123,7 +123,7 @@ def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any)
 
 def _commit(method: Callable[..., None], db: Any) -> None:
     transaction = _transaction_of(db)
-    if transaction is None or db.in_atomic_block:  # there, Django refuses
+    if transaction is None or db.in_atomic_block:  # Django refuses this inside `atomic`
         method(db)
         return
     use(transaction)
