@@ -416,6 +416,7 @@ class WatchStream:
         if self._parts:
             stream = self._session.streams.stream_to(self.node, self._address)
             probe_at = max(probe_at, stream.liveness.heard_at + PROBE_AFTER_S)
+            stream.has_served_watch |= self._heard_at > 0
             if probe_at <= now:
                 stream.probe()
         pause = probe_at - now if probe_at > now else PROBE_AFTER_S

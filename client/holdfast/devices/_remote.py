@@ -71,6 +71,7 @@ class RemoteDevices:
                     async for data in stream:
                         response, attempts = pb.DevicesWatchResponse.FromString(data), None
                         tried.clear()
+                        session.streams.open(address).has_served_watch = True
                         if response.point != request.since:
                             request.since = response.point
                             yield response

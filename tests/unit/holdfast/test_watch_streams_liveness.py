@@ -45,6 +45,29 @@ def test_a_watch_leaves_a_suspended_node():
     asyncio.run(run())
 
 
+def test_a_watch_leaves_a_node_that_stops_before_its_welcome(monkeypatch):
+    """The stream that would ping it is still being opened, on a connection that works."""
+    monkeypatch.setattr("holdfast._shared.link.link.PROBED_WELCOME_S", 0.05)
+    monkeypatch.setattr("holdfast._shared.link.link.WELCOME_S", 1000)
+
+    async def run():
+        async with (
+            ScriptedCluster(2) as cluster,
+            holdfast.connect(cluster.endpoints) as client,
+            client.watch(or_snapshot=True) as watch,
+        ):
+            await anext(watch)
+            frozen = await serving(cluster)
+            other = next(node for node in cluster.nodes if node is not frozen)
+            frozen.is_mute, frozen.is_busy = True, asyncio.Event()
+            if stream := client._backend.streams.by_address.get(frozen.address):
+                stream.abandon("the next probe opens another one")
+            async with asyncio.timeout(SOON_S):
+                await other.until(lambda: other.watchers)
+
+    asyncio.run(run())
+
+
 def test_a_watch_stays_where_pings_are_answered():
     """However long nothing changes."""
 

@@ -14,6 +14,7 @@ The writer wakes up one turn of the event loop after `_wake_up`, so the operatio
 from __future__ import annotations
 
 import asyncio
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any, Final
@@ -29,6 +30,7 @@ from holdfast.errors import HoldfastError, Reason
 CONNECT_S: Final = 2.0  # to connect; multiplied by PeerLiveness.slack after failures
 # To receive the welcome of a node that has accepted the connection: it is alive, but busy with other clients.
 WELCOME_S: Final = 20.0
+PROBED_WELCOME_S: Final = 2.0  # instead, if it has answered a watch: it was not that busy
 # A ping waits behind a large frame. So the node's time to answer begins when that has left, or after SEND_S.
 LARGE_FRAME_BYTES: Final = 128 << 10
 SEND_S: Final = 2.0
@@ -56,6 +58,8 @@ class Link(ABC):
         self.was_welcomed = False
         self.rejection: HoldfastError | None = None  # the node does not know the caller
         self.is_connecting = False  # the node has not accepted the connection yet
+        self.has_served_watch = False  # on another stream
+        self._accepted_at = math.inf
         self.is_unreachable = False
         """The node did not answer. A new stream on this connection would fail too."""
         self.ended = asyncio.Event()
@@ -152,7 +156,7 @@ class Link(ABC):
         self.liveness.expect_answer(self._loop.time())
         # The write waits for the connection, which a node with a suspended process does not complete.
         await awake.within(CONNECT_S * self.liveness.slack, rpc.write(self._hello))
-        self.is_connecting = False
+        self.is_connecting, self._accepted_at = False, self._loop.time()
         async with asyncio.timeout(WELCOME_S):
             return await rpc.read()
 
@@ -288,8 +292,11 @@ class Link(ABC):
 
     def probe(self) -> None:
         """Pings the node for a watch, which has its own stream. Does nothing while the node owes answers."""
-        if self.ready and self.liveness.can_ping and not self._in_flight and not self.liveness.is_probed:
-            now = self._loop.time()
+        now = self._loop.time()
+        if not self.was_welcomed and self.has_served_watch and now - self._accepted_at > PROBED_WELCOME_S:
+            self.is_unreachable = True
+            self.abandon("no welcome in time")
+        elif self.ready and self.liveness.can_ping and not self._in_flight and not self.liveness.is_probed:
             self.liveness.start_probe(now)
             self._must_ping = True
             self._wake_up()
