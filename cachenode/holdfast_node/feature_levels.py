@@ -31,6 +31,7 @@ FEATURES: Final = {
         "certificates can be revoked",
         "a restore can replace the users of a running cluster",
         "the placement group has five replicas if there are five nodes",
+        "limits for namespaces",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -43,6 +44,7 @@ PROBES_LEVEL: Final = 3
 FIVE_REPLICAS_LEVEL: Final = 4
 REVOCATION_LEVEL: Final = 4
 RECOVERY_LEVEL: Final = 4
+LIMITS_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

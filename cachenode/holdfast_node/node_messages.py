@@ -26,6 +26,7 @@ from holdfast.units import Units
 from holdfast.v1 import types_pb2
 
 from holdfast_node.cache.seal import OtherSource, Target
+from holdfast_node.namespace_limits import NO_LIMITS, Limits, limits_message, read_limits
 from holdfast_node.v1 import node_messages_pb2 as pb
 
 
@@ -178,6 +179,11 @@ class NamespaceMetadata(NamedTuple):
     replicas: int = 0
     unit_parts: int = 0
     unit_separator: bytes = b""
+    limits: Limits = NO_LIMITS
+
+    def fields(self) -> dict[str, Any]:
+        """Its fields as protobuf messages take them."""
+        return self._asdict() | {"limits": limits_message(self.limits)}
 
 
 class ClusterMetadata(NamedTuple):
@@ -280,7 +286,7 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             map=map_message(message.map),
             nodes=(pb.NodeMetadata(**node._asdict()) for node in message.nodes),
             placement=message.placement,
-            namespaces=(pb.NamespaceMetadata(**space._asdict()) for space in message.namespaces),
+            namespaces=(pb.NamespaceMetadata(**space.fields()) for space in message.namespaces),
             placement_group=message.placement_group,
             level=message.level,
             incarnation=message.incarnation,
@@ -470,7 +476,10 @@ def _read_sources(messages: Iterable[pb.SealedSource]) -> tuple[OtherSource, ...
 
 def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
     nodes = tuple(_same(NodeMetadata, node) for node in message.nodes)
-    spaces = tuple(_same(NamespaceMetadata, space) for space in message.namespaces)
+    spaces = tuple(
+        _same(NamespaceMetadata, space)._replace(limits=read_limits(space.limits))
+        for space in message.namespaces
+    )
     return ClusterMetadata(
         map_of(message.map), nodes, tuple(message.placement), spaces, message.placement_group, message.level,
         message.incarnation,

@@ -20,6 +20,8 @@ else:
 POLICIES = ("split-by-size", "split-by-load", "merge", "balance", "replace", "drain")
 
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(?:i?b?)|b|bytes?)?\Z", re.IGNORECASE)
+_COUNT = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKMG]?)\Z")
+_ZERO = re.compile(r"0+(?:\.0+)?\s*[a-z]*\Z", re.IGNORECASE)
 _HASH = re.compile(r"[0-9a-fA-F]{1,16}\Z")
 _POWERS = {"k": 1, "m": 2, "g": 3, "t": 4}
 
@@ -108,6 +110,34 @@ def _size(text: str) -> int:
     return size
 
 
+def _limit(text: str, parse: Callable[[str], int]) -> int:
+    """A limit of a namespace. 0: `none`."""
+    if text.strip().lower() == "none":
+        return 0
+    if _ZERO.match(text.strip()):
+        raise ValueError(f"a limit of {text!r} would allow nothing; for no limit, write none")
+    return parse(text)
+
+
+def _size_with_unit(text: str) -> int:
+    if text.strip().isdecimal():
+        raise ValueError(f"{text!r} has no unit: write {text}MiB, {text}GiB, or {text}B for bytes")
+    return _size(text)
+
+
+def _count(text: str) -> int:
+    """500, 20k, 1.5M, 1G. k, M and G are powers of 1000."""
+    found = _COUNT.match(text.strip())
+    if found is None:
+        raise ValueError(f"{text!r} is not a count such as 500, 20k, 1.5M")
+    number, unit = found.groups()
+    whole, _, fraction = number.partition(".")
+    count, rest = divmod(int(whole + fraction) * 1000 ** _POWERS.get(unit.lower(), 0), 10 ** len(fraction))
+    if rest or count >= 1 << 63:
+        raise ValueError(f"{text!r} is not a count: it must be a whole number below 2^63")
+    return int(count)
+
+
 def _node_ids(text: str) -> tuple[int, ...]:
     try:
         ids = tuple(int(part) for part in text.split(","))
@@ -151,6 +181,10 @@ SECONDS = Parsed("duration", lambda text: round(parse_duration(text) / 1000, 6))
 MILLISECONDS = Parsed("duration", lambda text: round(round(parse_duration(text), 6)))
 TTL_MS = Parsed("duration", _ttl_option)
 BYTES = Parsed("size", _size)
+SIZE_LIMIT = Parsed("size", lambda text: _limit(text, _size_with_unit))
+COUNT_LIMIT = Parsed("count", lambda text: _limit(text, _count))
+RATE_LIMIT = Parsed("count", lambda text: COUNT_LIMIT.parse(text.removesuffix("/s")))
+BANDWIDTH_LIMIT = Parsed("size", lambda text: SIZE_LIMIT.parse(text.removesuffix("/s")))
 HASH_BOUND = Parsed("hex", _hash_bound)
 NODE_IDS = Parsed("ids", _node_ids)
 LABEL = Parsed("name=value", _label)

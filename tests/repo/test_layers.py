@@ -141,6 +141,7 @@ STOPS_AT = {
         "holdfast_node.node.forwarder",
         "holdfast_node.node.joining",
         "holdfast_node.node.moved_nodes",
+        "holdfast_node.namespace_limits",
         "holdfast_node.node_messages",
         "holdfast_chaos.cluster.admin",
         "holdfast_chaos.recovery.users",

@@ -16,6 +16,7 @@ from holdfast.units import Units
 
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.limits import BUDGET_BYTES_DEFAULT, MIB
+from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
 WEIGHT_USUAL = 100
 REPLICAS_USUAL = 3
@@ -94,6 +95,7 @@ class Namespace(NamedTuple):
         replicas: of each shard.
         unit_parts, unit_separator, hashed: which keys always stay in one shard (holdfast/units.py); fixed at
             its creation.
+        limits: over all its shards and nodes. Need feature level 4.
     """
 
     name: str
@@ -104,6 +106,7 @@ class Namespace(NamedTuple):
     unit_parts: int = 0
     unit_separator: bytes = b"/"
     hashed: bool = False
+    limits: Limits = NO_LIMITS
 
     @property
     def units(self) -> Units:

@@ -8,7 +8,7 @@ Source: proto/holdfast_node/v1/placement.proto.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
@@ -17,6 +17,7 @@ from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_message, seal_of
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Abort, Seal
+from holdfast_node.namespace_limits import present_limits
 from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_node.placement.stored import (
@@ -118,13 +119,14 @@ class CreateNamespace(NamedTuple):
 
 
 class SetNamespace(NamedTuple):
-    """Changes a namespace's fields, except those that are None."""
+    """Changes a namespace's fields, except those that are None. limits: those to change; 0 removes one."""
 
     name: str
     budget_bytes: int | None = None
     eviction: Eviction | None = None
     strict_ttl: bool | None = None
     replicas: int | None = None
+    limits: Mapping[str, int] | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -187,9 +189,18 @@ def _version_of(command: Command) -> int:
         return VERSION + command.level
     if isinstance(command, JoinNode) and (command.program_level or command.peer_port):
         return VERSION + 1
-    if isinstance(command, CreateNamespace) and command.replace:
-        return VERSION + feature_levels.ACCESS_LEVEL
-    return VERSION
+    return VERSION + level_needed(command)
+
+
+def level_needed(command: Command) -> int:
+    """The feature level that a command for a namespace needs: older programs would stop at its entry."""
+    if isinstance(command, CreateNamespace):
+        if any(command.namespace.limits):
+            return feature_levels.LIMITS_LEVEL
+        return feature_levels.ACCESS_LEVEL if command.replace else 0
+    if isinstance(command, SetNamespace) and command.limits:
+        return feature_levels.LIMITS_LEVEL
+    return 0
 
 
 def decode(data: bytes) -> Command:
@@ -325,7 +336,7 @@ def _read_set_namespace(data: bytes) -> SetNamespace:
     changes = _present(m, "budget_bytes", "eviction", "strict_ttl", "replicas")
     if "eviction" in changes:
         changes["eviction"] = Eviction(changes["eviction"])
-    return SetNamespace(m.name, **changes)
+    return SetNamespace(m.name, limits=present_limits(m.limits) or None, **changes)
 
 
 def _delete(c: DeleteNamespace) -> pb.PlacementDeleteNamespace:

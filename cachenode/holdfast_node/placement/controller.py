@@ -457,7 +457,7 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
     spaces = tuple(
         NamespaceMetadata(
             space.name, space.budget_bytes, int(space.eviction), space.strict_ttl, space.replicas,
-            space.unit_parts, space.unit_separator,
+            space.unit_parts, space.unit_separator, space.limits,
         )
         for space in state.namespaces.values()
     )  # fmt: skip

@@ -16,6 +16,7 @@ from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 
 from holdfast_node.config import SHARDS_MAX
 from holdfast_node.limits import MIB
+from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
 from holdfast_node.placement.cluster import Namespace, Refusal, ShardRow
 from holdfast_node.placement.commands import CreateNamespace, DeleteNamespace, SetNamespace
 from holdfast_node.placement.content import Answer, Content, Result
@@ -137,6 +138,9 @@ def namespace_problem(namespace: Namespace) -> Refusal | None:
         value = getattr(namespace, field)
         if not least <= value <= most:
             return _invalid(f"namespace.{field}", f"must be {least}..{most}, not {value}")
+    for field, value, least in zip(LIMITS_MIN._fields, namespace.limits, LIMITS_MIN, strict=True):
+        if value and not least <= value <= LIMIT_MAX:
+            return _invalid(f"namespace.limits.{field}", f"must be {least}..{LIMIT_MAX}, not {value}")
     if len(namespace.unit_separator) != 1:
         return _invalid("namespace.unit_separator", "must be one byte")
     return None
@@ -148,15 +152,20 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if found is None:
         return unknown_namespace(content, c.name)
     wanted = {name: value for name, value in c._asdict().items() if name != "name" and value is not None}
-    changed = found._replace(**wanted)
+    limits = wanted.pop("limits", {})
+    changed = found._replace(limits=found.limits._replace(**limits), **wanted)
     problem = namespace_problem(changed)
     if problem is not None:
         return problem
     if changed == found:
         return Answer(content.epoch, "no change", changed=False, namespace=found)
     content.namespaces[c.name] = changed
-    changes = "; ".join(f"{name}: {getattr(found, name)} -> {value}" for name, value in wanted.items())
-    return Answer(content.step_epoch(), f"namespace {c.name}: {changes}", namespace=changed)
+    changes = [f"{name}: {getattr(found, name)} -> {value}" for name, value in wanted.items()]
+    changes += [
+        f"limit on {name}: {getattr(found.limits, name) or 'none'} -> {value or 'none'}"
+        for name, value in limits.items()
+    ]
+    return Answer(content.step_epoch(), f"namespace {c.name}: {'; '.join(changes)}", namespace=changed)
 
 
 def delete(content: Content, c: DeleteNamespace) -> Result:

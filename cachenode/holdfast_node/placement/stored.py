@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Target
+from holdfast_node.namespace_limits import limits_message, read_limits
 from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Source
 from holdfast_node.v1 import placement_pb2 as pb
@@ -45,13 +46,13 @@ def read_node(m: pb.PlacementNode) -> Node:
 
 
 def namespace_message(namespace: Namespace) -> pb.PlacementNamespace:
-    return pb.PlacementNamespace(**namespace._asdict())
+    return pb.PlacementNamespace(**namespace._asdict() | {"limits": limits_message(namespace.limits)})
 
 
 def read_namespace(m: pb.PlacementNamespace) -> Namespace:
     return Namespace(
         m.name, m.budget_bytes, Eviction(m.eviction), m.strict_ttl, m.replicas,
-        m.unit_parts, m.unit_separator, m.hashed,
+        m.unit_parts, m.unit_separator, m.hashed, read_limits(m.limits),
     )  # fmt: skip
 
 

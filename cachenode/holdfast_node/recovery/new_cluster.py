@@ -130,6 +130,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             budget_bytes=published.budget_bytes,
             eviction=Eviction(published.eviction),
             strict_ttl=published.strict_ttl,
+            limits=published.limits,
         )
         if published.replicas:
             space = space._replace(

@@ -578,6 +578,7 @@ class NamespaceMetadata(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     UNIT_PARTS_FIELD_NUMBER: _builtins.int
     UNIT_SEPARATOR_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -587,6 +588,10 @@ class NamespaceMetadata(_message.Message):
     """These three as in holdfast.v1.Namespace. replicas 0: an older placement leader has sent none of them."""
     unit_parts: _builtins.int
     unit_separator: _builtins.bytes
+    @_builtins.property
+    def limits(self) -> _types_pb2.NamespaceLimits:
+        """Level 4. Absent: none."""
+
     def __init__(
         self,
         *,
@@ -597,10 +602,11 @@ class NamespaceMetadata(_message.Message):
         replicas: _builtins.int = ...,
         unit_parts: _builtins.int = ...,
         unit_separator: _builtins.bytes = ...,
+        limits: _types_pb2.NamespaceLimits | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,71 +12,72 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
+from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 from holdfast_node.v1 import command_pb2 as holdfast__node_dot_v1_dot_command__pb2
 from holdfast_node.v1 import snapshot_pb2 as holdfast__node_dot_v1_dot_snapshot__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n holdfast_node/v1/placement.proto\x12\x10holdfast_node.v1\x1a\x1eholdfast_node/v1/command.proto\x1a\x1fholdfast_node/v1/snapshot.proto\"\xff\x01\n\rPlacementNode\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x19\n\x11\x63ordoned_until_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x64raining\x18\t \x01(\x08\x12\x10\n\x08\x65xpected\x18\n \x01(\x08\x12\x0c\n\x04gone\x18\x0b \x01(\x08\x12\x11\n\tpeer_port\x18\x0c \x01(\r\"-\n\x0ePlacementLabel\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\xac\x01\n\x12PlacementNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0c\x62udget_bytes\x18\x02 \x01(\x04\x12\x10\n\x08\x65viction\x18\x03 \x01(\r\x12\x12\n\nstrict_ttl\x18\x04 \x01(\x08\x12\x10\n\x08replicas\x18\x05 \x01(\r\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x0e\n\x06hashed\x18\x08 \x01(\x08\"\x9d\x01\n\x0ePlacementShard\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x10\n\x08replicas\x18\x05 \x03(\r\x12\r\n\x05\x65poch\x18\x06 \x01(\x04\x12\x0c\n\x04plan\x18\x07 \x01(\x04\x12\x10\n\x08split_ms\x18\x08 \x01(\x04\x12\x0c\n\x04kept\x18\t \x01(\x08\"\x8d\x02\n\rPlacementPlan\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04kind\x18\x02 \x01(\r\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x30\n\x07sources\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x30\n\x07targets\x18\x05 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\r\n\x05phase\x18\x06 \x01(\r\x12\x0e\n\x06reason\x18\x07 \x01(\t\x12\x12\n\ncreated_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x04\x12\x15\n\rwhy_cancelled\x18\n \x01(\t\x12\x0f\n\x07\x62y_hand\x18\x0b \x01(\x08\"L\n\rPlacementPart\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x0c\x12\x10\n\x08replicas\x18\x04 \x03(\r\"\xd6\x01\n\x11PlacementPlanning\x12\x0e\n\x06paused\x18\x01 \x03(\r\x12\x13\n\x0bsplit_bytes\x18\x02 \x01(\x04\x12\x13\n\x0bmerge_bytes\x18\x03 \x01(\x04\x12\x11\n\tplans_max\x18\x04 \x01(\r\x12\x18\n\x10\x63opy_bytes_per_s\x18\x05 \x01(\x04\x12\x18\n\x10replace_after_ms\x18\x06 \x01(\x04\x12\x14\n\x0c\x62usy_percent\x18\x07 \x01(\r\x12\x14\n\x0cidle_percent\x18\x08 \x01(\r\x12\x14\n\x0cskew_percent\x18\t \x01(\r\"\xfe\x01\n\x12PlacementBootstrap\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12\x10\n\x08replicas\x18\x04 \x03(\r\x12\r\n\x05level\x18\x05 \x01(\r\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x16\n\x0e\x61waits_restore\x18\x07 \x01(\x08\"0\n\x12PlacementAccessRow\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\"\\\n\x15PlacementChangeAccess\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x32\n\x04rows\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"3\n\x13PlacementRaiseLevel\x12\r\n\x05level\x18\x01 \x01(\r\x12\r\n\x05nodes\x18\x02 \x03(\r\"\xcf\x01\n\x11PlacementJoinNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x15\n\rprogram_level\x18\x08 \x01(\r\x12\x11\n\tpeer_port\x18\t \x01(\r\"s\n\x10PlacementAddNode\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x30\n\x06labels\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x04 \x01(\r\"\x81\x02\n\x10PlacementSetNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x1e\n\x11\x63ordoned_until_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x64raining\x18\x03 \x01(\x08H\x01\x88\x01\x01\x12\x13\n\x06weight\x18\x04 \x01(\rH\x02\x88\x01\x01\x12\x11\n\x04zone\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x34\n\nset_labels\x18\x06 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x13\n\x0b\x64rop_labels\x18\x07 \x03(\tB\x14\n\x12_cordoned_until_msB\x0b\n\t_drainingB\t\n\x07_weightB\x07\n\x05_zone\"#\n\x13PlacementRemoveNode\x12\x0c\n\x04node\x18\x01 \x01(\r\"\x95\x01\n\x18PlacementCreateNamespace\x12\x37\n\tnamespace\x18\x01 \x01(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12/\n\x06shards\x18\x02 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\xc1\x01\n\x15PlacementSetNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x19\n\x0c\x62udget_bytes\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x65viction\x18\x03 \x01(\rH\x01\x88\x01\x01\x12\x17\n\nstrict_ttl\x18\x04 \x01(\x08H\x02\x88\x01\x01\x12\x15\n\x08replicas\x18\x05 \x01(\rH\x03\x88\x01\x01\x42\x0f\n\r_budget_bytesB\x0b\n\t_evictionB\r\n\x0b_strict_ttlB\x0b\n\t_replicas\"(\n\x18PlacementDeleteNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xa6\x01\n\x12PlacementStartPlan\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x0f\n\x07sources\x18\x03 \x03(\x04\x12\x30\n\x07targets\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07when_ms\x18\x06 \x01(\x04\x12\x0f\n\x07\x62y_hand\x18\x07 \x01(\x08\"d\n\x10PlacementAdvance\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x12\n\nfrom_phase\x18\x02 \x01(\r\x12\x10\n\x08to_phase\x18\x03 \x01(\r\x12\x0f\n\x07when_ms\x18\x04 \x01(\x04\x12\x0b\n\x03why\x18\x05 \x01(\t\"A\n\x13PlacementCancelPlan\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x0b\n\x03why\x18\x02 \x01(\t\x12\x0f\n\x07when_ms\x18\x03 \x01(\x04\"j\n\x14PlacementSetPlanning\x12\r\n\x05pause\x18\x01 \x03(\r\x12\x0e\n\x06resume\x18\x02 \x03(\r\x12\x33\n\x06limits\x18\x03 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\"5\n\rPlacementSeal\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.holdfast_node.v1.Seal\"\x1e\n\x0ePlacementAbort\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\xab\x01\n\x0ePlacementChunk\x12/\n\x04head\x18\x01 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementHeadH\x00\x12/\n\x04rows\x18\x02 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementRowsH\x00\x12/\n\x04tail\x18\x03 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementTailH\x00\x42\x06\n\x04part\"\xda\x02\n\rPlacementHead\x12\x0e\n\x06\x66ormat\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x11\n\tnext_node\x18\x03 \x01(\r\x12\x12\n\nnext_group\x18\x04 \x01(\x04\x12\x11\n\tnext_plan\x18\x05 \x01(\x04\x12\x35\n\x08planning\x18\x06 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\x12\x33\n\tplacement\x18\x08 \x01(\x0b\x32 .holdfast_node.v1.PlacementShard\x12(\n\x06sealed\x18\t \x01(\x0b\x32\x18.holdfast_node.v1.Sealed\x12\x18\n\x10max_aborted_plan\x18\n \x01(\x04\x12\r\n\x05level\x18\x0b \x01(\r\x12\x13\n\x0bincarnation\x18\x0c \x01(\x04\x12\x16\n\x0e\x61\x63\x63\x65ss_changes\x18\r \x01(\x04J\x04\x08\x07\x10\x08\"\x91\x02\n\rPlacementRows\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12.\n\x05plans\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPlan\x12\x34\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"-\n\rPlacementTail\x12\x0c\n\x04rows\x18\x01 \x01(\x04\x12\x0e\n\x06sha256\x18\x02 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n holdfast_node/v1/placement.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/types.proto\x1a\x1eholdfast_node/v1/command.proto\x1a\x1fholdfast_node/v1/snapshot.proto\"\xff\x01\n\rPlacementNode\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x19\n\x11\x63ordoned_until_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x64raining\x18\t \x01(\x08\x12\x10\n\x08\x65xpected\x18\n \x01(\x08\x12\x0c\n\x04gone\x18\x0b \x01(\x08\x12\x11\n\tpeer_port\x18\x0c \x01(\r\"-\n\x0ePlacementLabel\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\xda\x01\n\x12PlacementNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0c\x62udget_bytes\x18\x02 \x01(\x04\x12\x10\n\x08\x65viction\x18\x03 \x01(\r\x12\x12\n\nstrict_ttl\x18\x04 \x01(\x08\x12\x10\n\x08replicas\x18\x05 \x01(\r\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x0e\n\x06hashed\x18\x08 \x01(\x08\x12,\n\x06limits\x18\t \x01(\x0b\x32\x1c.holdfast.v1.NamespaceLimits\"\x9d\x01\n\x0ePlacementShard\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x10\n\x08replicas\x18\x05 \x03(\r\x12\r\n\x05\x65poch\x18\x06 \x01(\x04\x12\x0c\n\x04plan\x18\x07 \x01(\x04\x12\x10\n\x08split_ms\x18\x08 \x01(\x04\x12\x0c\n\x04kept\x18\t \x01(\x08\"\x8d\x02\n\rPlacementPlan\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04kind\x18\x02 \x01(\r\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x30\n\x07sources\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x30\n\x07targets\x18\x05 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\r\n\x05phase\x18\x06 \x01(\r\x12\x0e\n\x06reason\x18\x07 \x01(\t\x12\x12\n\ncreated_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x04\x12\x15\n\rwhy_cancelled\x18\n \x01(\t\x12\x0f\n\x07\x62y_hand\x18\x0b \x01(\x08\"L\n\rPlacementPart\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x0c\x12\x10\n\x08replicas\x18\x04 \x03(\r\"\xd6\x01\n\x11PlacementPlanning\x12\x0e\n\x06paused\x18\x01 \x03(\r\x12\x13\n\x0bsplit_bytes\x18\x02 \x01(\x04\x12\x13\n\x0bmerge_bytes\x18\x03 \x01(\x04\x12\x11\n\tplans_max\x18\x04 \x01(\r\x12\x18\n\x10\x63opy_bytes_per_s\x18\x05 \x01(\x04\x12\x18\n\x10replace_after_ms\x18\x06 \x01(\x04\x12\x14\n\x0c\x62usy_percent\x18\x07 \x01(\r\x12\x14\n\x0cidle_percent\x18\x08 \x01(\r\x12\x14\n\x0cskew_percent\x18\t \x01(\r\"\xfe\x01\n\x12PlacementBootstrap\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12\x10\n\x08replicas\x18\x04 \x03(\r\x12\r\n\x05level\x18\x05 \x01(\r\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x16\n\x0e\x61waits_restore\x18\x07 \x01(\x08\"0\n\x12PlacementAccessRow\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\"\\\n\x15PlacementChangeAccess\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x32\n\x04rows\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"3\n\x13PlacementRaiseLevel\x12\r\n\x05level\x18\x01 \x01(\r\x12\r\n\x05nodes\x18\x02 \x03(\r\"\xcf\x01\n\x11PlacementJoinNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x15\n\rprogram_level\x18\x08 \x01(\r\x12\x11\n\tpeer_port\x18\t \x01(\r\"s\n\x10PlacementAddNode\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x30\n\x06labels\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x04 \x01(\r\"\x81\x02\n\x10PlacementSetNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x1e\n\x11\x63ordoned_until_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x64raining\x18\x03 \x01(\x08H\x01\x88\x01\x01\x12\x13\n\x06weight\x18\x04 \x01(\rH\x02\x88\x01\x01\x12\x11\n\x04zone\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x34\n\nset_labels\x18\x06 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x13\n\x0b\x64rop_labels\x18\x07 \x03(\tB\x14\n\x12_cordoned_until_msB\x0b\n\t_drainingB\t\n\x07_weightB\x07\n\x05_zone\"#\n\x13PlacementRemoveNode\x12\x0c\n\x04node\x18\x01 \x01(\r\"\x95\x01\n\x18PlacementCreateNamespace\x12\x37\n\tnamespace\x18\x01 \x01(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12/\n\x06shards\x18\x02 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\xef\x01\n\x15PlacementSetNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x19\n\x0c\x62udget_bytes\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x65viction\x18\x03 \x01(\rH\x01\x88\x01\x01\x12\x17\n\nstrict_ttl\x18\x04 \x01(\x08H\x02\x88\x01\x01\x12\x15\n\x08replicas\x18\x05 \x01(\rH\x03\x88\x01\x01\x12,\n\x06limits\x18\x06 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceLimitsB\x0f\n\r_budget_bytesB\x0b\n\t_evictionB\r\n\x0b_strict_ttlB\x0b\n\t_replicas\"(\n\x18PlacementDeleteNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xa6\x01\n\x12PlacementStartPlan\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x0f\n\x07sources\x18\x03 \x03(\x04\x12\x30\n\x07targets\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07when_ms\x18\x06 \x01(\x04\x12\x0f\n\x07\x62y_hand\x18\x07 \x01(\x08\"d\n\x10PlacementAdvance\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x12\n\nfrom_phase\x18\x02 \x01(\r\x12\x10\n\x08to_phase\x18\x03 \x01(\r\x12\x0f\n\x07when_ms\x18\x04 \x01(\x04\x12\x0b\n\x03why\x18\x05 \x01(\t\"A\n\x13PlacementCancelPlan\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x0b\n\x03why\x18\x02 \x01(\t\x12\x0f\n\x07when_ms\x18\x03 \x01(\x04\"j\n\x14PlacementSetPlanning\x12\r\n\x05pause\x18\x01 \x03(\r\x12\x0e\n\x06resume\x18\x02 \x03(\r\x12\x33\n\x06limits\x18\x03 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\"5\n\rPlacementSeal\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.holdfast_node.v1.Seal\"\x1e\n\x0ePlacementAbort\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\xab\x01\n\x0ePlacementChunk\x12/\n\x04head\x18\x01 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementHeadH\x00\x12/\n\x04rows\x18\x02 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementRowsH\x00\x12/\n\x04tail\x18\x03 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementTailH\x00\x42\x06\n\x04part\"\xda\x02\n\rPlacementHead\x12\x0e\n\x06\x66ormat\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x11\n\tnext_node\x18\x03 \x01(\r\x12\x12\n\nnext_group\x18\x04 \x01(\x04\x12\x11\n\tnext_plan\x18\x05 \x01(\x04\x12\x35\n\x08planning\x18\x06 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\x12\x33\n\tplacement\x18\x08 \x01(\x0b\x32 .holdfast_node.v1.PlacementShard\x12(\n\x06sealed\x18\t \x01(\x0b\x32\x18.holdfast_node.v1.Sealed\x12\x18\n\x10max_aborted_plan\x18\n \x01(\x04\x12\r\n\x05level\x18\x0b \x01(\r\x12\x13\n\x0bincarnation\x18\x0c \x01(\x04\x12\x16\n\x0e\x61\x63\x63\x65ss_changes\x18\r \x01(\x04J\x04\x08\x07\x10\x08\"\x91\x02\n\rPlacementRows\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12.\n\x05plans\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPlan\x12\x34\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"-\n\rPlacementTail\x12\x0c\n\x04rows\x18\x01 \x01(\x04\x12\x0e\n\x06sha256\x18\x02 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast_node.v1.placement_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PLACEMENTNODE']._serialized_start=120
-  _globals['_PLACEMENTNODE']._serialized_end=375
-  _globals['_PLACEMENTLABEL']._serialized_start=377
-  _globals['_PLACEMENTLABEL']._serialized_end=422
-  _globals['_PLACEMENTNAMESPACE']._serialized_start=425
-  _globals['_PLACEMENTNAMESPACE']._serialized_end=597
-  _globals['_PLACEMENTSHARD']._serialized_start=600
-  _globals['_PLACEMENTSHARD']._serialized_end=757
-  _globals['_PLACEMENTPLAN']._serialized_start=760
-  _globals['_PLACEMENTPLAN']._serialized_end=1029
-  _globals['_PLACEMENTPART']._serialized_start=1031
-  _globals['_PLACEMENTPART']._serialized_end=1107
-  _globals['_PLACEMENTPLANNING']._serialized_start=1110
-  _globals['_PLACEMENTPLANNING']._serialized_end=1324
-  _globals['_PLACEMENTBOOTSTRAP']._serialized_start=1327
-  _globals['_PLACEMENTBOOTSTRAP']._serialized_end=1581
-  _globals['_PLACEMENTACCESSROW']._serialized_start=1583
-  _globals['_PLACEMENTACCESSROW']._serialized_end=1631
-  _globals['_PLACEMENTCHANGEACCESS']._serialized_start=1633
-  _globals['_PLACEMENTCHANGEACCESS']._serialized_end=1725
-  _globals['_PLACEMENTRAISELEVEL']._serialized_start=1727
-  _globals['_PLACEMENTRAISELEVEL']._serialized_end=1778
-  _globals['_PLACEMENTJOINNODE']._serialized_start=1781
-  _globals['_PLACEMENTJOINNODE']._serialized_end=1988
-  _globals['_PLACEMENTADDNODE']._serialized_start=1990
-  _globals['_PLACEMENTADDNODE']._serialized_end=2105
-  _globals['_PLACEMENTSETNODE']._serialized_start=2108
-  _globals['_PLACEMENTSETNODE']._serialized_end=2365
-  _globals['_PLACEMENTREMOVENODE']._serialized_start=2367
-  _globals['_PLACEMENTREMOVENODE']._serialized_end=2402
-  _globals['_PLACEMENTCREATENAMESPACE']._serialized_start=2405
-  _globals['_PLACEMENTCREATENAMESPACE']._serialized_end=2554
-  _globals['_PLACEMENTSETNAMESPACE']._serialized_start=2557
-  _globals['_PLACEMENTSETNAMESPACE']._serialized_end=2750
-  _globals['_PLACEMENTDELETENAMESPACE']._serialized_start=2752
-  _globals['_PLACEMENTDELETENAMESPACE']._serialized_end=2792
-  _globals['_PLACEMENTSTARTPLAN']._serialized_start=2795
-  _globals['_PLACEMENTSTARTPLAN']._serialized_end=2961
-  _globals['_PLACEMENTADVANCE']._serialized_start=2963
-  _globals['_PLACEMENTADVANCE']._serialized_end=3063
-  _globals['_PLACEMENTCANCELPLAN']._serialized_start=3065
-  _globals['_PLACEMENTCANCELPLAN']._serialized_end=3130
-  _globals['_PLACEMENTSETPLANNING']._serialized_start=3132
-  _globals['_PLACEMENTSETPLANNING']._serialized_end=3238
-  _globals['_PLACEMENTSEAL']._serialized_start=3240
-  _globals['_PLACEMENTSEAL']._serialized_end=3293
-  _globals['_PLACEMENTABORT']._serialized_start=3295
-  _globals['_PLACEMENTABORT']._serialized_end=3325
-  _globals['_PLACEMENTCHUNK']._serialized_start=3328
-  _globals['_PLACEMENTCHUNK']._serialized_end=3499
-  _globals['_PLACEMENTHEAD']._serialized_start=3502
-  _globals['_PLACEMENTHEAD']._serialized_end=3848
-  _globals['_PLACEMENTROWS']._serialized_start=3851
-  _globals['_PLACEMENTROWS']._serialized_end=4124
-  _globals['_PLACEMENTTAIL']._serialized_start=4126
-  _globals['_PLACEMENTTAIL']._serialized_end=4171
+  _globals['_PLACEMENTNODE']._serialized_start=145
+  _globals['_PLACEMENTNODE']._serialized_end=400
+  _globals['_PLACEMENTLABEL']._serialized_start=402
+  _globals['_PLACEMENTLABEL']._serialized_end=447
+  _globals['_PLACEMENTNAMESPACE']._serialized_start=450
+  _globals['_PLACEMENTNAMESPACE']._serialized_end=668
+  _globals['_PLACEMENTSHARD']._serialized_start=671
+  _globals['_PLACEMENTSHARD']._serialized_end=828
+  _globals['_PLACEMENTPLAN']._serialized_start=831
+  _globals['_PLACEMENTPLAN']._serialized_end=1100
+  _globals['_PLACEMENTPART']._serialized_start=1102
+  _globals['_PLACEMENTPART']._serialized_end=1178
+  _globals['_PLACEMENTPLANNING']._serialized_start=1181
+  _globals['_PLACEMENTPLANNING']._serialized_end=1395
+  _globals['_PLACEMENTBOOTSTRAP']._serialized_start=1398
+  _globals['_PLACEMENTBOOTSTRAP']._serialized_end=1652
+  _globals['_PLACEMENTACCESSROW']._serialized_start=1654
+  _globals['_PLACEMENTACCESSROW']._serialized_end=1702
+  _globals['_PLACEMENTCHANGEACCESS']._serialized_start=1704
+  _globals['_PLACEMENTCHANGEACCESS']._serialized_end=1796
+  _globals['_PLACEMENTRAISELEVEL']._serialized_start=1798
+  _globals['_PLACEMENTRAISELEVEL']._serialized_end=1849
+  _globals['_PLACEMENTJOINNODE']._serialized_start=1852
+  _globals['_PLACEMENTJOINNODE']._serialized_end=2059
+  _globals['_PLACEMENTADDNODE']._serialized_start=2061
+  _globals['_PLACEMENTADDNODE']._serialized_end=2176
+  _globals['_PLACEMENTSETNODE']._serialized_start=2179
+  _globals['_PLACEMENTSETNODE']._serialized_end=2436
+  _globals['_PLACEMENTREMOVENODE']._serialized_start=2438
+  _globals['_PLACEMENTREMOVENODE']._serialized_end=2473
+  _globals['_PLACEMENTCREATENAMESPACE']._serialized_start=2476
+  _globals['_PLACEMENTCREATENAMESPACE']._serialized_end=2625
+  _globals['_PLACEMENTSETNAMESPACE']._serialized_start=2628
+  _globals['_PLACEMENTSETNAMESPACE']._serialized_end=2867
+  _globals['_PLACEMENTDELETENAMESPACE']._serialized_start=2869
+  _globals['_PLACEMENTDELETENAMESPACE']._serialized_end=2909
+  _globals['_PLACEMENTSTARTPLAN']._serialized_start=2912
+  _globals['_PLACEMENTSTARTPLAN']._serialized_end=3078
+  _globals['_PLACEMENTADVANCE']._serialized_start=3080
+  _globals['_PLACEMENTADVANCE']._serialized_end=3180
+  _globals['_PLACEMENTCANCELPLAN']._serialized_start=3182
+  _globals['_PLACEMENTCANCELPLAN']._serialized_end=3247
+  _globals['_PLACEMENTSETPLANNING']._serialized_start=3249
+  _globals['_PLACEMENTSETPLANNING']._serialized_end=3355
+  _globals['_PLACEMENTSEAL']._serialized_start=3357
+  _globals['_PLACEMENTSEAL']._serialized_end=3410
+  _globals['_PLACEMENTABORT']._serialized_start=3412
+  _globals['_PLACEMENTABORT']._serialized_end=3442
+  _globals['_PLACEMENTCHUNK']._serialized_start=3445
+  _globals['_PLACEMENTCHUNK']._serialized_end=3616
+  _globals['_PLACEMENTHEAD']._serialized_start=3619
+  _globals['_PLACEMENTHEAD']._serialized_end=3965
+  _globals['_PLACEMENTROWS']._serialized_start=3968
+  _globals['_PLACEMENTROWS']._serialized_end=4241
+  _globals['_PLACEMENTTAIL']._serialized_start=4243
+  _globals['_PLACEMENTTAIL']._serialized_end=4288
 # @@protoc_insertion_point(module_scope)

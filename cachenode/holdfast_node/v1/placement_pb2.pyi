@@ -20,6 +20,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from holdfast.v1 import types_pb2 as _types_pb2
 from holdfast_node.v1 import command_pb2 as _command_pb2
 from holdfast_node.v1 import snapshot_pb2 as _snapshot_pb2
 import builtins as _builtins
@@ -131,6 +132,7 @@ class PlacementNamespace(_message.Message):
     UNIT_PARTS_FIELD_NUMBER: _builtins.int
     UNIT_SEPARATOR_FIELD_NUMBER: _builtins.int
     HASHED_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -140,6 +142,10 @@ class PlacementNamespace(_message.Message):
     unit_parts: _builtins.int
     unit_separator: _builtins.bytes
     hashed: _builtins.bool
+    @_builtins.property
+    def limits(self) -> _types_pb2.NamespaceLimits:
+        """Level 4. Absent: none."""
+
     def __init__(
         self,
         *,
@@ -151,10 +157,11 @@ class PlacementNamespace(_message.Message):
         unit_parts: _builtins.int = ...,
         unit_separator: _builtins.bytes = ...,
         hashed: _builtins.bool = ...,
+        limits: _types_pb2.NamespaceLimits | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "hashed", b"hashed", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "hashed", b"hashed", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -663,11 +670,16 @@ class PlacementSetNamespace(_message.Message):
     EVICTION_FIELD_NUMBER: _builtins.int
     STRICT_TTL_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
     strict_ttl: _builtins.bool
     replicas: _builtins.int
+    @_builtins.property
+    def limits(self) -> _types_pb2.NamespaceLimits:
+        """Level 4. The limits that are present are set; 0 removes one."""
+
     def __init__(
         self,
         *,
@@ -676,10 +688,11 @@ class PlacementSetNamespace(_message.Message):
         eviction: _builtins.int | None = ...,
         strict_ttl: _builtins.bool | None = ...,
         replicas: _builtins.int | None = ...,
+        limits: _types_pb2.NamespaceLimits | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -13,6 +13,7 @@ from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES
 from holdfast_cli.placement.calls import print_change, request
 from holdfast_cli.placement.messages import json_fields, word
+from holdfast_cli.placement.namespace_limits import limit_fields, limit_options, limit_texts, take_limits
 
 if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Namespace
@@ -39,6 +40,9 @@ _CREATE = """
 # Never evict keys; at most 256 MiB per shard
 $ holdfast namespace create alarms --budget 256MiB --noevict
 
+# A tenant with at most 10 GiB in all shards together, and 5000 operations a second
+$ holdfast namespace create shop --max-bytes 10GiB --max-rate 5000
+
 # Four shards; keys of one device, such as device/17/mode, always stay in the same shard
 $ holdfast namespace create fleet --unit 2 --cut device/3 --cut device/5 --cut device/7
 
@@ -49,6 +53,9 @@ $ holdfast namespace create devices --unit 1 --hashed --shards 8
 _SET = """
 # Change the budget
 $ holdfast namespace set fleet --budget 512MiB
+
+# Set one limit and remove another
+$ holdfast namespace set fleet --max-keys 1M --max-rate none
 
 # Keep five replicas of each shard; the planner adds them
 $ holdfast namespace set alarms --replicas 5 --noevict
@@ -102,6 +109,7 @@ def namespace_fields(namespace: Namespace) -> dict[str, Any]:
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
         "uncounted_shards": namespace.uncounted_shards,
+        **limit_fields(namespace),
     }
 
 
@@ -111,7 +119,7 @@ def _policy_text(namespace: Namespace) -> str:
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
-    return ", ".join(words)
+    return ", ".join(words + limit_texts(namespace))
 
 
 @cluster_options
@@ -154,6 +162,11 @@ def show(options: Options, name: str) -> None:
 def _change(options: Options, method: str, text: str, **fields: Any) -> None:
     """Sends a request that changes a namespace. text: what to say if the server explains nothing."""
     changed = request(options, method, next_step="`holdfast namespace list` shows the namespaces", **fields)
+    if fields.get("namespace", fields).get("limits") and not changed.namespace.HasField("limits"):
+        raise CommandError(
+            "the cluster has ignored the limits, because it runs an older release; the other settings apply."
+            " See `holdfast cluster upgrade`"
+        )
     found = namespace_fields(_with_defaults(changed.namespace))
     print_change(options, found, changed.explanation, text, dry_run=fields["dry_run"])
 
@@ -171,6 +184,7 @@ BUDGET = click.option(
 
 
 @click.argument("name")
+@limit_options
 @BUDGET
 @click.option(
     "--noevict", is_flag=True, help="When the budget is full, refuse writes instead of evicting keys."
@@ -225,6 +239,7 @@ def create(
         raise click.UsageError("--cut does not work with --hashed, which splits by hash: use --shards")
     if not hashed and shards not in (None, len(at) + 1):
         raise click.UsageError(f"--shards {shards} needs {shards - 1} --cut options, or --hashed")
+    policy["limits"] = take_limits(policy)[0]
     _change(
         options,
         "CreateNamespace",
@@ -237,6 +252,7 @@ def create(
 
 
 @click.argument("name")
+@limit_options
 @BUDGET
 @click.option(
     "--noevict/--evict", default=None, help="When the budget is full, refuse writes, or evict keys."
@@ -253,7 +269,8 @@ def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bo
     Settings without an option stay as they are. --unit and --hashed of `namespace create` cannot be changed.
     """
     if {noevict, *policy.values()} == {None}:
-        raise click.UsageError("nothing to change: give --budget, --noevict, --strict-ttl or --replicas")
+        raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
+    policy["limits"], policy["drop_limits"] = take_limits(policy)
     text = f"namespace {name} is changed"
     _change(options, "SetNamespace", text, name=name, eviction=_EVICTIONS[noevict], dry_run=dry_run, **policy)
 

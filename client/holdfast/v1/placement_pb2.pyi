@@ -1417,6 +1417,7 @@ class Namespace(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     BYTES_FIELD_NUMBER: _builtins.int
     UNCOUNTED_SHARDS_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """Memory budget for the keys of one shard, counted as len(key) + len(value) + 64. 0: the default."""
@@ -1442,6 +1443,10 @@ class Namespace(_message.Message):
     bytes: _builtins.int
     uncounted_shards: _builtins.int
     """How many shards `keys` and `bytes` lack, because no leader has reported their size yet."""
+    @_builtins.property
+    def limits(self) -> _types_pb2.NamespaceLimits:
+        """Absent: none."""
+
     def __init__(
         self,
         *,
@@ -1457,10 +1462,11 @@ class Namespace(_message.Message):
         keys: _builtins.int = ...,
         bytes: _builtins.int = ...,
         uncounted_shards: _builtins.int = ...,
+        limits: _types_pb2.NamespaceLimits | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "eviction", b"eviction", "hashed", b"hashed", "keys", b"keys", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "eviction", b"eviction", "hashed", b"hashed", "keys", b"keys", "limits", b"limits", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1556,12 +1562,22 @@ class SetNamespaceRequest(_message.Message):
     STRICT_TTL_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    DROP_LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
     strict_ttl: _builtins.bool
     replicas: _builtins.int
     dry_run: _builtins.bool
+    @_builtins.property
+    def limits(self) -> _types_pb2.NamespaceLimits:
+        """The limits that are present are set; the others stay."""
+
+    @_builtins.property
+    def drop_limits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Limits to remove, by the names of their fields, such as "bytes"."""
+
     def __init__(
         self,
         *,
@@ -1571,10 +1587,12 @@ class SetNamespaceRequest(_message.Message):
         strict_ttl: _builtins.bool | None = ...,
         replicas: _builtins.int | None = ...,
         dry_run: _builtins.bool = ...,
+        limits: _types_pb2.NamespaceLimits | None = ...,
+        drop_limits: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "dry_run", b"dry_run", "eviction", b"eviction", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

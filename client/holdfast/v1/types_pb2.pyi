@@ -442,3 +442,64 @@ class Shard(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Shard: _TypeAlias = Shard  # noqa: Y015
+
+@_typing.final
+class NamespaceLimits(_message.Message):
+    """What a namespace may use in the whole cluster. An absent field: no limit. A limit is 1..2^60; 0 is refused.
+    Needs feature level 4.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    OPERATIONS_PER_S_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    WATCHES_FIELD_NUMBER: _builtins.int
+    bytes: _builtins.int
+    """The size of the keys of all its shards, each counted as len(key) + len(value) + 64, without further replicas.
+    At least 1024.
+    """
+    keys: _builtins.int
+    """The number of keys of all its shards."""
+    operations_per_s: _builtins.int
+    """Operations a second, at all nodes together."""
+    bytes_per_s: _builtins.int
+    """Bytes of requests and answers a second, at all nodes together. At least 1024."""
+    watches: _builtins.int
+    """Open watches, at all nodes together."""
+    def __init__(
+        self,
+        *,
+        bytes: _builtins.int | None = ...,
+        keys: _builtins.int | None = ...,
+        operations_per_s: _builtins.int | None = ...,
+        bytes_per_s: _builtins.int | None = ...,
+        watches: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "_bytes_per_s", b"_bytes_per_s", "_keys", b"_keys", "_operations_per_s", b"_operations_per_s", "_watches", b"_watches", "bytes", b"bytes", "bytes_per_s", b"bytes_per_s", "keys", b"keys", "operations_per_s", b"operations_per_s", "watches", b"watches"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "_bytes_per_s", b"_bytes_per_s", "_keys", b"_keys", "_operations_per_s", b"_operations_per_s", "_watches", b"_watches", "bytes", b"bytes", "bytes_per_s", b"bytes_per_s", "keys", b"keys", "operations_per_s", b"operations_per_s", "watches", b"watches"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes: _TypeAlias = _typing.Literal["bytes"]  # noqa: Y015
+    _WhichOneofArgType__bytes: _TypeAlias = _typing.Literal["_bytes", b"_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__bytes_per_s: _TypeAlias = _typing.Literal["bytes_per_s"]  # noqa: Y015
+    _WhichOneofArgType__bytes_per_s: _TypeAlias = _typing.Literal["_bytes_per_s", b"_bytes_per_s"]  # noqa: Y015
+    _WhichOneofReturnType__keys: _TypeAlias = _typing.Literal["keys"]  # noqa: Y015
+    _WhichOneofArgType__keys: _TypeAlias = _typing.Literal["_keys", b"_keys"]  # noqa: Y015
+    _WhichOneofReturnType__operations_per_s: _TypeAlias = _typing.Literal["operations_per_s"]  # noqa: Y015
+    _WhichOneofArgType__operations_per_s: _TypeAlias = _typing.Literal["_operations_per_s", b"_operations_per_s"]  # noqa: Y015
+    _WhichOneofReturnType__watches: _TypeAlias = _typing.Literal["watches"]  # noqa: Y015
+    _WhichOneofArgType__watches: _TypeAlias = _typing.Literal["_watches", b"_watches"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes) -> _WhichOneofReturnType__bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes_per_s) -> _WhichOneofReturnType__bytes_per_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keys) -> _WhichOneofReturnType__keys | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__operations_per_s) -> _WhichOneofReturnType__operations_per_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__watches) -> _WhichOneofReturnType__watches | None: ...
+
+Global___NamespaceLimits: _TypeAlias = NamespaceLimits  # noqa: Y015

@@ -304,6 +304,7 @@ class PlacementAdmin:
             placement_convert.eviction_asked(request.eviction, "eviction"),
             request.strict_ttl if request.HasField("strict_ttl") else None,
             request.replicas if request.HasField("replicas") else None,
+            placement_convert.limit_changes(request),
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"

@@ -19,6 +19,7 @@ from holdfast.v1 import types_pb2
 from holdfast_node import limits
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import ConfigError, check_grpc_address
+from holdfast_node.namespace_limits import Limits, limits_message, present_limits
 from holdfast_node.node_messages import NamespaceMetadata
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
@@ -198,7 +199,28 @@ def namespace_asked(message: pb.Namespace) -> Namespace:
         message.unit_parts,
         message.unit_separator or usual.unit_separator,
         message.hashed,
+        Limits(**_limits_set(message.limits, "namespace.limits")),
     )
+
+
+def _limits_set(message: types_pb2.NamespaceLimits, field: str) -> dict[str, int]:
+    present = present_limits(message)
+    for name, value in present.items():
+        if not value:
+            advice = "leave it out for no limit; drop_limits of SetNamespace removes one"
+            raise messages.invalid(f"{field}.{name}", f"must not be 0: {advice}")
+    return present
+
+
+def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
+    """The limits that a request sets, and 0 for those that it removes. Raises HoldfastError."""
+    changes = _limits_set(request.limits, "limits")
+    for name in request.drop_limits:
+        if name not in Limits._fields:
+            raise messages.invalid("drop_limits", f"{name[:80]!r} is none of {', '.join(Limits._fields)}")
+        if changes.setdefault(name, 0):
+            raise messages.invalid("drop_limits", f"names {name}, which `limits` sets")
+    return changes or None
 
 
 def eviction_asked(number: int, field: str) -> Eviction | None:
@@ -223,6 +245,7 @@ def namespace_message(
         unit_parts=namespace.unit_parts,
         unit_separator=namespace.unit_separator,
         hashed=namespace.hashed,
+        limits=limits_message(namespace.limits),
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
@@ -235,7 +258,7 @@ def known_namespaces(spaces: Mapping[str, NamespaceMetadata], shards: ShardMap) 
     found = []
     for name, space in sorted(spaces.items()):
         row = shards.overlapping(name, KeyRange(b"", b""))
-        message = pb.Namespace(**space._asdict(), shards=len(row), uncounted_shards=len(row))
+        message = pb.Namespace(**space.fields(), shards=len(row), uncounted_shards=len(row))
         if (units := shards.hashed_by(name)) is not None:
             message.unit_parts, message.unit_separator, message.hashed = units
         found.append(message)

@@ -29,7 +29,7 @@ from holdfast_raft.errors import DiskFull, NoQuorum, NotLeader, RaftError, Stopp
 from holdfast_node.node.forwarder import HEALTH_TIMEOUT_S, METHODS, Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
-from holdfast_node.placement.commands import Command
+from holdfast_node.placement.commands import Command, level_needed
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import PlacementController
 from holdfast_node.placement.policies.reported_loads import Loads
@@ -234,6 +234,12 @@ class LeaderCalls:
 
     async def propose(self, leading: Leading, command: Command, dry_run: bool) -> Answer:
         """Proposes a command and returns its answer. Raises HoldfastError."""
+        if (level := level_needed(command)) > leading.state.level:
+            raise error(
+                Reason.CONDITION_FAILED,
+                f"these settings need feature level {level}, and the cluster has {leading.state.level}:"
+                " see `holdfast cluster upgrade`",
+            )
         if dry_run:
             result: Any = leading.state.preview(command)
         else:

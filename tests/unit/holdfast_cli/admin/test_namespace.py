@@ -12,6 +12,7 @@ from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
 FIELDS = {
     "name", "budget_bytes", "eviction", "strict_ttl", "replicas", "unit_parts", "unit_separator", "hashed",
     "shards", "keys", "bytes", "uncounted_shards",
+    "max_bytes", "max_keys", "max_operations_per_s", "max_bytes_per_s", "max_watches",
 }  # fmt: skip
 FLEET = pb.Namespace(name="fleet", replicas=3, shards=2, keys=9, bytes=900)
 
@@ -89,6 +90,52 @@ def test_set_only_sends_the_options_that_are_given(words, asked):
 
     assert "its budget doubles" in ask(scripted, "set", "fleet", *words).stderr
     assert scripted.requests("SetNamespace") == [asked]
+
+
+def test_limits_are_sent_in_their_units_and_none_removes_one():
+    """Sizes count in powers of 1024, numbers in powers of 1000. The list names the limits that are set."""
+    limits = {"bytes": 10 << 30, "keys": 1_500_000, "operations_per_s": 20_000, "bytes_per_s": 10 << 20}
+    limited = pb.Namespace(name="fleet", limits=limits)
+    scripted = ScriptedAdmin(
+        SetNamespace=pb.SetNamespaceResponse(namespace=limited),
+        ListNamespaces=pb.ListNamespacesResponse(namespaces=[limited]),
+    )
+
+    result = ask(
+        scripted, "set", "fleet", "--max-bytes", "10GiB", "--max-keys", "1.5M", "--max-rate", "20k/s",
+        "--max-bandwidth", "10MiB/s", "--max-watches", "none",
+    )  # fmt: skip
+
+    assert result.exit_code == 0
+    assert scripted.requests("SetNamespace") == [
+        pb.SetNamespaceRequest(name="fleet", limits=limits, drop_limits=["watches"])
+    ]
+    assert "max-keys 1500000" in ask(scripted, "list").stdout
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "advice"),
+    [
+        ("--max-bytes", "0", "write none"), ("--max-bytes", "0GiB", "write none"),
+        ("--max-keys", "0", "write none"), ("--max-rate", "0/s", "write none"),
+        ("--max-bytes", "100", "has no unit"), ("--max-bandwidth", "100", "has no unit"),
+        ("--max-keys", "1.5", "whole number"), ("--max-keys", "10GiB", "not a count"),
+        ("--max-watches", "-1", "not a count"), ("--max-bytes", "", "not a size"),
+    ],
+)  # fmt: skip
+def test_a_limit_of_zero_or_without_a_unit_is_refused_locally(option, value, advice):
+    """Zero could mean nothing or everything, and a bare size bytes or GiB."""
+    result = Console().run("namespace", "set", "fleet", option, value)
+
+    assert (result.exit_code, advice in result.stderr) == (2, True)
+
+
+def test_limits_that_an_older_cluster_ignores_are_an_error():
+    """It skips the fields that it does not know, and answers without them."""
+    for verb in ("create", "set"):
+        result = ask(service(), verb, "fleet", "--max-keys", "5")
+
+        assert (result.exit_code, "ignored the limits" in result.stderr) == (1, True)
 
 
 def test_list_and_show_have_the_promised_fields():

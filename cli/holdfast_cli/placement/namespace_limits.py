@@ -1,0 +1,51 @@
+"""The limits of a namespace on the command line: their options, and how they are shown."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.output import size_text
+from holdfast_cli.parameters import BANDWIDTH_LIMIT, COUNT_LIMIT, RATE_LIMIT, SIZE_LIMIT
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import Namespace
+
+# The field of NamespaceLimits -> its option, the type of that, and its help.
+_OPTIONS = {
+    "bytes": ("--max-bytes", SIZE_LIMIT, "Size of the keys of all shards together, such as 10GiB"),
+    "keys": ("--max-keys", COUNT_LIMIT, "Number of keys of all shards together, such as 1M"),
+    "operations_per_s": ("--max-rate", RATE_LIMIT, "Operations a second in the cluster, such as 20k"),
+    "bytes_per_s": ("--max-bandwidth", BANDWIDTH_LIMIT, "Bytes a second in the cluster, such as 10MiB"),
+    "watches": ("--max-watches", COUNT_LIMIT, "Open watches in the cluster, such as 100"),
+}
+
+
+def limit_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds an option for each limit. `take_limits` reads them."""
+    for field, (option, kind, text) in reversed(_OPTIONS.items()):
+        command = click.option(option, f"max_{field}", type=kind, help=f"{text}, or none.")(command)
+    return command
+
+
+def take_limits(arguments: dict[str, Any]) -> tuple[dict[str, int] | None, list[str]]:
+    """Removes the limits from a command's arguments. Returns those to set, and the names of those to drop."""
+    given = {field: arguments.pop(f"max_{field}") for field in _OPTIONS}
+    dropped = [field for field, value in given.items() if value == 0]
+    return {field: value for field, value in given.items() if value} or None, dropped
+
+
+def limit_fields(namespace: Namespace) -> dict[str, int | None]:
+    """The JSON fields of the limits. null: no limit."""
+    return {f"max_{field}": getattr(namespace.limits, field) or None for field in _OPTIONS}
+
+
+def limit_texts(namespace: Namespace) -> list[str]:
+    """The limits that are set, in the words of their options: `max-bytes 10.0 GiB`."""
+    return [
+        f"{option.removeprefix('--')} {size_text(value) if kind.name == 'size' else value}"
+        for field, (option, kind, _) in _OPTIONS.items()
+        if (value := getattr(namespace.limits, field))
+    ]
