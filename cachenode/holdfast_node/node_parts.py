@@ -154,6 +154,15 @@ class NodeParts:
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
         self._follow_callers()
+        self._core.metadata_listeners.add(self._follow_namespaces)
+        self._follow_namespaces()
+
+    def _follow_namespaces(self) -> None:
+        """Gives new namespaces their counters. A replica may be here before the news of its namespace."""
+        namespaces = self._traffic.namespaces
+        namespaces.follow(self._core.namespaces)
+        for shard in self._core.local_replicas.shards.values():
+            shard.traffic = namespaces.of(shard.entry.namespace)
 
     def _make_context(self) -> NodeContext:
         return NodeContext(
@@ -367,6 +376,7 @@ class NodeParts:
             encode_event=convert.event_encoder(entry.units),
             strict_ttl=space.strict_ttl if space is not None else False,
             watch_budget=self._budget,
+            traffic=self._traffic.namespaces.of(entry.namespace),
             state=state,
             sealing=core.local_replicas.sealing,
             replicas_of=core.addresses.replicas_of,

@@ -24,6 +24,8 @@ from holdfast_raft.transport.handshake_codec import Hello
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.identity import Certificate
+from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.state import State
 from holdfast_node.config import Config
 from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
@@ -293,10 +295,26 @@ class NodeStats:
             figures["audit_dropped_records"] = self._gate.audit.dropped
         return figures
 
-    def labelled_figures(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
+    def labelled_figures(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
         for node in self._core.addresses.peers_of(self._config.node):
             yield "peer_connected", (node,), float(self._peers.is_connected(node))
         yield from self.differences.samples()
+        yield from self._namespace_figures()
+
+    def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+        """Only leaders count their content, so that the sum over all nodes has each key once."""
+        led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}
+        for shard in self._core.routing.local_shards():
+            if shard.is_leader and not self._has_ended(shard.entry.group) and shard.entry.namespace in led:
+                led[shard.entry.namespace].append(shard.state)
+        for name, space in sorted(self._core.namespaces.items()):
+            yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
+            yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
+            yield "namespace_budget_bytes", (name,), space.budget_bytes * len(led[name])
+            yield "namespace_evicts", (name,), float(space.eviction != Eviction.NOEVICT)
+            for limit, value in space.limits._asdict().items():
+                if value:
+                    yield "namespace_limit", (name, limit), value
 
 
 def _is_catching_up(group: Group) -> bool:

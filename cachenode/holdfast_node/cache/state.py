@@ -175,6 +175,10 @@ class State:
         keys = next(self._space.buckets.buckets_from()).keys()
         return keys[len(keys) // 2] if len(keys) > 1 else None
 
+    def removals(self) -> tuple[int, int]:
+        """How many keys this object has evicted, and how many have expired."""
+        return self._space.evicted_total, self._space.expired_total
+
     def stats(self) -> dict[str, int]:
         """Counts for metrics.
 

@@ -3,13 +3,12 @@
 Events on the hot path are counted in plain integers (`Traffic`), because an update of a Prometheus counter
 costs about 2 us and a whole put about 12 us. Gauges are read from shards and node when /metrics is requested.
 
-`METRICS` lists all metrics; the reference page is generated from it. Labels are limited to shard group,
-method, node and reason, never keys or sessions. Only this module imports prometheus_client.
+`METRICS` lists all metrics; the reference page is generated from it. Labels are limited to namespace,
+shard group, method, node and reason, never keys or sessions. Only this module imports prometheus_client.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
@@ -24,10 +23,8 @@ from prometheus_client.core import (
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
-_SECONDS = (
-    *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
-    *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
-)
+from holdfast_node.monitoring.histogram import Histogram
+from holdfast_node.monitoring.namespace_traffic import Namespaces
 
 
 class Described(NamedTuple):
@@ -64,6 +61,66 @@ METRICS: tuple[Described, ...] = (
     Described("holdfast_in_flight_bytes", "gauge", (), "Bytes of frames that are not fully answered."),
     Described("holdfast_in_flight_operations", "gauge", (), "Operations received that have no result yet."),
     Described("holdfast_forwarded", "counter", (), "Unary calls forwarded to another node."),
+    Described(
+        "holdfast_namespace_operations",
+        "counter",
+        ("namespace", "kind"),
+        "Operations that shards on this node have carried out, by kind: read, write.",
+    ),
+    Described(
+        "holdfast_namespace_operation_seconds",
+        "histogram",
+        ("namespace", "kind"),
+        "Time from the arrival of an operation at the node that serves it to its result.",
+    ),
+    Described(
+        "holdfast_namespace_traffic_bytes",
+        "counter",
+        ("namespace", "kind"),
+        "Bytes of the results of reads, and of the requests of writes.",
+    ),
+    Described("holdfast_namespace_hits", "counter", ("namespace",), "Gets that found their key."),
+    Described("holdfast_namespace_misses", "counter", ("namespace",), "Gets that found no key."),
+    Described(
+        "holdfast_namespace_evictions",
+        "counter",
+        ("namespace",),
+        "Keys evicted while this node led their shard.",
+    ),
+    Described(
+        "holdfast_namespace_expiries",
+        "counter",
+        ("namespace",),
+        "Keys that expired while this node led their shard.",
+    ),
+    Described(
+        "holdfast_namespace_refusals",
+        "counter",
+        ("namespace", "reason", "limit"),
+        "Operations of this node's clients that failed, by reason and by the limit that was reached, if any.",
+    ),
+    Described("holdfast_namespace_keys", "gauge", ("namespace",), "Keys of the shards that this node leads."),
+    Described(
+        "holdfast_namespace_bytes", "gauge", ("namespace",), "Bytes of the shards that this node leads."
+    ),
+    Described(
+        "holdfast_namespace_budget_bytes",
+        "gauge",
+        ("namespace",),
+        "The sum of the budgets of the shards that this node leads.",
+    ),
+    Described(
+        "holdfast_namespace_evicts",
+        "gauge",
+        ("namespace",),
+        "1 if the namespace evicts keys when it is full, 0 if it refuses writes.",
+    ),
+    Described(
+        "holdfast_namespace_limit",
+        "gauge",
+        ("namespace", "limit"),
+        "A limit for the whole cluster: bytes, keys, operations_per_s, bytes_per_s, watches. Absent: none.",
+    ),
     Described("holdfast_shard_keys", "gauge", ("shard",), "Keys of the shard on this node."),
     Described(
         "holdfast_shard_bytes",
@@ -211,36 +268,10 @@ METRICS: tuple[Described, ...] = (
 )
 
 _BY_NAME = {described.name: described for described in METRICS}
-_LABELLED = ("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index")
-
-
-class Histogram:
-    """Counts durations by bucket."""
-
-    __slots__ = ("_counts", "_sum")
-
-    def __init__(self) -> None:
-        self._counts = [0] * (len(_SECONDS) + 1)
-        self._sum = 0.0
-
-    def add(self, seconds: float) -> None:
-        """Counts one duration."""
-        self._counts[bisect_left(_SECONDS, seconds)] += 1
-        self._sum += seconds
-
-    @property
-    def total(self) -> int:
-        """Number of durations."""
-        return sum(self._counts)
-
-    def buckets(self) -> tuple[list[tuple[str, float]], float]:
-        """Cumulative counts by upper bound, in the form that Prometheus expects, and the sum."""
-        rows: list[tuple[str, float]] = []
-        so_far = 0
-        for bound, count in zip((*map(str, _SECONDS), "+Inf"), self._counts, strict=True):
-            so_far += count
-            rows.append((bound, float(so_far)))
-        return rows, self._sum
+_LABELLED = (
+    *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
+    *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_evicts", "namespace_limit"),
+)
 
 
 class Traffic:
@@ -257,6 +288,7 @@ class Traffic:
         "in_flight_bytes",
         "in_flight_operations",
         "loop_stall_seconds",
+        "namespaces",
         "reads",
         "streams",
         "wal_sync_seconds",
@@ -277,6 +309,7 @@ class Traffic:
         self.in_flight_operations = 0
         self.errors: dict[int, int] = {}
         self.calls: dict[str, Histogram] = {}
+        self.namespaces = Namespaces()
         self.frame_seconds = Histogram()
         self.wal_sync_seconds = Histogram()
         self.loop_stall_seconds = Histogram()
@@ -308,7 +341,7 @@ class Facts(Protocol):
         """Values by name. Names are those of METRICS without "holdfast_"."""
         ...
 
-    def labelled_figures(self) -> Iterable[tuple[str, tuple[int, ...], float]]:
+    def labelled_figures(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
         """(name, labels, value) of the metrics in _LABELLED."""
         ...
 
@@ -334,6 +367,7 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         yield from self._counters()
         yield from self._histograms()
+        yield from self._namespaces()
         yield from self._shards()
         for name, value in self._facts.node_figures().items():
             yield _single(f"holdfast_{name}", value)
@@ -361,6 +395,26 @@ class Metrics(Collector):
         for name in ("frame_seconds", "wal_sync_seconds", "loop_stall_seconds"):
             yield _histogram(f"holdfast_{name}", {(): getattr(traffic, name)})
         yield _histogram("holdfast_call_seconds", {(m,): h for m, h in sorted(traffic.calls.items())})
+
+    def _namespaces(self) -> Iterator[Metric]:
+        names = ("operations", "traffic_bytes", "hits", "misses", "evictions", "expiries", "refusals")
+        families = {name: _family(f"holdfast_namespace_{name}") for name in names}
+        latencies: dict[tuple[str, ...], Histogram] = {}
+        for namespace, traffic in sorted(self._traffic.namespaces.by_name.items()):
+            for name in ("hits", "misses", "evictions", "expiries"):
+                families[name].add_metric([namespace], getattr(traffic, name))
+            for labels, count in sorted(traffic.refusals.items()):
+                families["refusals"].add_metric([namespace, *labels], count)
+            for kind, latency, size in (
+                ("read", traffic.reads, traffic.read_bytes),
+                ("write", traffic.writes, traffic.write_bytes),
+            ):
+                families["operations"].add_metric([namespace, kind], latency.total)
+                families["traffic_bytes"].add_metric([namespace, kind], size)
+                if latency.total:  # an idle namespace costs no buckets
+                    latencies[namespace, kind] = latency
+        yield from families.values()
+        yield _histogram("holdfast_namespace_operation_seconds", latencies)
 
     def _shards(self) -> Iterator[Metric]:
         prefix = "holdfast_shard_"

@@ -23,6 +23,7 @@ from holdfast_node import limits
 from holdfast_node.cache.op import PUT, TXN, Op, row_count
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.sessions import value_bytes
+from holdfast_node.monitoring.namespace_traffic import ANSWERS
 from holdfast_node.requests import messages
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Reply
@@ -41,12 +42,23 @@ CHECK_S_MIN = 0.02
 class Answers:
     """Unsent replies. `wake` is called when there may be something to take."""
 
-    def __init__(self, context: NodeContext, wake: Callable[[], None], *, for_gateway: bool = False) -> None:
-        """for_gateway: an error ends only an attempt, so it is not counted."""
+    def __init__(
+        self,
+        context: NodeContext,
+        wake: Callable[[], None],
+        *,
+        for_gateway: bool = False,
+        for_node: bool = False,
+    ) -> None:
+        """for_gateway: an error ends only an attempt, so it is not counted.
+
+        for_node: the answers go to the gateway of another node, which counts the refusals of namespaces.
+        """
         self._context = context
         self._unsent = context.unsent
         self._wake = wake
         self._count_error: Callable[..., None] = (lambda *_: None) if for_gateway else context.traffic.failed
+        self._is_for_client = not (for_gateway or for_node)
         self._free_bytes = limits.UNARY_FREE_BYTES if for_gateway else limits.RESPONSE_FREE_BYTES
         self._replies: deque[Reply] = deque()
         # Replies that wait for memory, each with the time at which it is refused.
@@ -140,17 +152,29 @@ class Answers:
                 answers.hot_keys.extend(place[skip:] for place in hot)
             if age_ms is not None:
                 answers.age_ms = age_ms
-            context.traffic.reads += row_count(reply.ops[reply.at : reply.at + len(results)])
         elif isinstance(outcome, HoldfastError):
             return self._encode_error(reply, answers, outcome)
         else:
             results = outcome if not reply.owed else _next_results(reply, outcome, room, within, alone)
-            context.traffic.writes += row_count(reply.ops[reply.at : reply.at + len(results)])
         assert shard is not None, "a result has a shard"
         answers.applied_index = applied_index
         token = answers.token
         token.start, token.end, token.group, token.index = shard.token_entry(applied_index)
-        return self._encode_results(reply, shard, answers, results)
+        rows = row_count(reply.ops[reply.at : reply.at + len(results)])
+        size, unserved = self._encode_results(reply, shard, answers, results)
+        seconds = context.now() - reply.batch.began
+        if isinstance(outcome, Read):
+            context.traffic.reads += rows
+            shard.traffic.reads.add(seconds, rows - unserved)
+            shard.traffic.read_bytes += size
+        else:
+            context.traffic.writes += rows
+            shard.traffic.writes.add(seconds, rows - unserved)
+        return size
+
+    def _count_refusal(self, reply: Reply, reason: int, field: str, rows: int = 1) -> None:
+        if self._is_for_client:
+            self._context.traffic.namespaces.of(reply.batch.namespace).refused(reason, field, rows)
 
     def _encode_error(self, reply: Reply, answers: pb.Answers, problem: HoldfastError) -> int:
         message = messages.error_message(problem)
@@ -159,18 +183,24 @@ class Answers:
         for op in left:
             add(sequence=op.sequence, error=message)
         reply.at = len(reply.ops)
-        self._count_error(problem.reason, row_count(left))
+        self._count_error(problem.reason, rows := row_count(left))
+        self._count_refusal(reply, problem.reason, problem.field, rows)
         return len(left) * 16 + message.ByteSize() * len(left)
 
-    def _encode_results(self, reply: Reply, shard: Shard, answers: pb.Answers, outcome: Outcomes) -> int:
+    def _encode_results(
+        self, reply: Reply, shard: Shard, answers: pb.Answers, outcome: Outcomes
+    ) -> tuple[int, int]:
+        """Returns the size, and how many rows were refused or left out."""
         results, add_result = answers.results, messages.add_result
         units = shard.entry.units
-        size = 0
+        size = unserved = 0
         ops = reply.ops[reply.at :] if reply.at else reply.ops
         for op, result in zip(ops, outcome, strict=False):
             if isinstance(result, HoldfastError):
                 results.add(sequence=op.sequence, error=messages.error_message(result))
                 self._count_error(result.reason)
+                self._count_refusal(reply, result.reason, result.field, rows := row_count((op,)))
+                unserved += rows
             elif op[1] <= PUT and not result[0]:
                 # The hot path: a successful Get or Put, inlined.
                 value = result[2]
@@ -180,8 +210,15 @@ class Answers:
                 size += add_result(results, op[0], result, units)
                 if result[0]:
                     self._count_error(result[0])
+                    if result[0] not in ANSWERS:
+                        self._count_refusal(reply, result.error, result.field, rows := row_count((op,)))
+                        unserved += rows
+                elif op.many is not None and result.many is not None:
+                    unserved += len(op.many.keys) - len(result.many.revisions) + len(result.many.errors)
+                    for row in result.many.errors:
+                        self._count_refusal(reply, row.error, row.field)
         reply.at += len(outcome)
-        return size
+        return size, unserved
 
     # ---- room -----------------------------------------------------------------------
 

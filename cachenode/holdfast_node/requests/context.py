@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from holdfast.errors import Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.token import FIRST_INCARNATION
 from holdfast.units import HASH_BYTES
 
@@ -64,6 +64,10 @@ class NodeContext:
     def caller(self, credentials: Credentials) -> Caller:
         """The caller that has shown these credentials."""
         return Caller(self.gate, credentials, self.is_node_proof)
+
+    def count_refusal(self, namespace: str, refusal: HoldfastError, operations: int = 1) -> None:
+        """Counts a refusal that a client receives. `Answers` and the gateway count those that pass them."""
+        self.traffic.namespaces.of(namespace).refused(refusal.reason, refusal.field, operations)
 
     def key_offset(self, namespace: str) -> int:
         """How many bytes of a place come before its key."""

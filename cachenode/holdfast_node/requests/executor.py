@@ -45,13 +45,13 @@ class Batch:
     """What the operations of a batch share. The fields are those of holdfast.v1.StreamRequest.
 
     Attributes:
-        deadline: monotonic seconds.
+        began, deadline: monotonic seconds.
         reply: receives the replies, possibly before `Executor.run` returns.
     """
 
     __slots__ = (
-        "_decoded_token", "answered_below", "caller", "deadline", "namespace", "reply", "session", "tag",
-        "token",
+        "_decoded_token", "answered_below", "began", "caller", "deadline", "namespace", "reply", "session",
+        "tag", "token",
     )  # fmt: skip
 
     def __init__(
@@ -61,6 +61,7 @@ class Batch:
         session: bytes,
         reply: Callable[[Reply], None],
         *,
+        began: float = 0.0,
         deadline: float = 0.0,
         token: bytes = b"",
         answered_below: int = 0,
@@ -70,6 +71,7 @@ class Batch:
         self.namespace = namespace
         self.session = session
         self.reply = reply
+        self.began = began
         self.deadline = deadline
         self.token = token
         self.answered_below = answered_below
@@ -275,8 +277,11 @@ class Executor:
     def _write(self, batch: Batch, part: _Part, owed: int) -> Write | None:
         """Passes the writes to their shard. None: they were refused."""
         shard, ops, author = part.shard, part.ops, ""
+        size_bytes = sum(map(len, part.writes))
 
         def reply(outcome: Outcomes | HoldfastError, applied_index: int) -> None:
+            if not isinstance(outcome, HoldfastError):
+                shard.traffic.write_bytes += size_bytes
             batch.reply(Reply(batch, shard, ops, outcome, applied_index, owed))
 
         done: WriteDone = reply

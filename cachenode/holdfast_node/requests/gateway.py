@@ -102,6 +102,17 @@ class Gateway:
 
         `done` is called once, in a later turn, unless the call ends first. It must not raise.
         """
+        try:
+            return self._submit(asked, call, done)
+        except HoldfastError as refusal:
+            self._count_refusal(asked, refusal)
+            raise
+
+    def _count_refusal(self, asked: Asked, refusal: HoldfastError) -> None:
+        if not asked.is_once:  # otherwise its caller goes on
+            self._context.count_refusal(asked.namespace, refusal)
+
+    def _submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
         context, operation = self._context, asked.operation
         if context.gate.is_active:
             call.caller.enter(asked.namespace)
@@ -205,6 +216,7 @@ class Gateway:
                 namespace,
                 session or self.session,
                 self._answers.add,
+                began=context.now(),
                 token=token,
                 tag=next(self._tags),
             )
@@ -438,6 +450,7 @@ class Gateway:
             failure = _under_request_id(failure)
         self.cancel(request)
         request.attempts = None
+        self._count_refusal(request.asked, failure)
         request.done(failure)
 
     def _call_at(self, when: float, act: Callable[[], None]) -> None:

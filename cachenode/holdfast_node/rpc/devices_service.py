@@ -101,12 +101,24 @@ class DevicesService:
     def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
         is_device = self._check(call.caller, method, request)
         queue = self._of_devices if is_device or method == "Sync" else self._of_others
-        queue.enter(Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done)))
+        ticket = Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done))
+        try:
+            queue.enter(ticket)
+        except HoldfastError as refusal:
+            self._context.count_refusal(request.namespace, refusal)
+            raise
 
     def _start(
-        self, queue: Queue, method: str, request: Any, done: Done, ticket: Ticket, refusal: Exception | None
+        self,
+        queue: Queue,
+        method: str,
+        request: Any,
+        done: Done,
+        ticket: Ticket,
+        refusal: HoldfastError | None,
     ) -> None:
         if refusal is not None:
+            self._context.count_refusal(request.namespace, refusal)
             done(refusal)
         else:
             self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))

@@ -9,6 +9,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.state import State
+from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.raft_group import Driver, RaftGroup
 
 
@@ -27,6 +28,8 @@ class ShardContext(Protocol):
     def group(self) -> RaftGroup: ...
     @property
     def driver(self) -> Driver: ...
+    @property
+    def traffic(self) -> NamespaceTraffic: ...
     @property
     def state(self) -> State:
         """The present state. Installing a snapshot replaces the object, so do not keep it."""

@@ -358,10 +358,7 @@ class Reads:
         if within and bytes_max < 0:
             found -= results.pop()[2] is not None  # type: ignore[index]  # an OpResult so far
         taken = ops if len(results) == len(ops) else ops[: len(results)]
-        self.hits += found
-        if found < len(taken):
-            self.misses += sum(1 for op in taken if op.kind == GET) - found
-            self._count_rows(results)
+        self._count(taken, results, found)
         if taken:
             self._note_reads(taken)
         if self._entry.range.end:
@@ -370,12 +367,20 @@ class Reads:
             self._refuse_superseded(taken, read.token, results)
         return results
 
-    def _count_rows(self, results: Results) -> None:
-        for result in results:
-            if isinstance(result, OpResult) and result.many is not None:
-                absent = result.many.revisions.count(0)
-                self.misses += absent
-                self.hits += len(result.many.revisions) - absent
+    def _count(self, ops: list[Op], results: Results, hits: int) -> None:
+        """hits: those of single Gets."""
+        traffic = self._shard.traffic
+        if hits < len(ops):
+            misses = sum(1 for op in ops if op.kind == GET) - hits
+            for result in results:
+                if isinstance(result, OpResult) and result.many is not None:
+                    absent = result.many.revisions.count(0)
+                    misses += absent
+                    hits += len(result.many.revisions) - absent
+            self.misses += misses
+            traffic.misses += misses
+        self.hits += hits
+        traffic.hits += hits
 
     def _hide_at(self, level: Level) -> int | None:
         if self.hide_expired_at is None or level < Level.BOUNDED:

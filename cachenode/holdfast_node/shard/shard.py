@@ -43,6 +43,7 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
 from holdfast_node.free_in_steps import free_in_steps
+from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.raft_group import Driver, RaftGroup
 from holdfast_node.shard.errors import CircuitBreaker, stopped
 from holdfast_node.shard.figures import ShardFigures
@@ -87,6 +88,7 @@ class Shard:
         encode_event: Encode,
         strict_ttl: bool = False,
         watch_budget: WatchBudget | None = None,
+        traffic: NamespaceTraffic | None = None,
         state: State | None = None,
         sealing: Callable[[Shard], None] | None = None,
         replicas_of: Callable[[Sequence[int]], tuple[Replica, ...]] = _unaddressed,
@@ -102,6 +104,7 @@ class Shard:
             encode_event: encodes an event for watchers.
             strict_ttl: BOUNDED and ANY reads hide keys that have expired by the local clock.
             watch_budget: shared by all shards of the node.
+            traffic: the counters of its namespace on this node.
             state: the initial state, made from the shards it continues; None: empty.
             sealing: called when a Seal was applied or found in a received snapshot, and when it was lifted.
             replicas_of: adds to node ids the addresses that clients use.
@@ -117,6 +120,8 @@ class Shard:
         self._sealed_by: tuple[int, bool] | None = None  # the plan, and whether its Seal decides
         self._sealing = sealing
         self._replicas_of = replicas_of
+        self.traffic = traffic or NamespaceTraffic()
+        self._led_term = 0  # the latest term in which this replica has led
         self.operations = 0
         """Received since this process started."""
         self.sampled: deque[bytes] = deque(maxlen=SAMPLES)
@@ -295,10 +300,14 @@ class Shard:
         if index > self.freezes.next_index:
             self.freezes.take(index)
         state = self.state
+        # One replica counts: the leader that proposed the entry, even if it has been deposed since.
+        before = state.removals() if term == self._led_term else None
         try:
             results = state.apply(data, context, (index, term))  # type: ignore[arg-type]  # as Writes proposed it
         except UnknownEntryError as problem:
             raise UnknownEntry(str(problem)) from problem
+        if before is not None and before != state.removals():
+            self._count_removals(before)
         if self.moved is not None or state.sealed is not None:
             return self._applied_sealed(data, results)
         self._leader_tasks.applied(state.stamp_ms, term)
@@ -307,6 +316,11 @@ class Shard:
             if events:
                 self.hub.publish(events)
         return results
+
+    def _count_removals(self, before: tuple[int, int]) -> None:
+        evicted, expired = self.state.removals()
+        self.traffic.evictions += evicted - before[0]
+        self.traffic.expiries += expired - before[1]
 
     def _applied_sealed(self, data: bytes, results: list[list[OpResult]]) -> object:
         """The entry sealed the shard, or follows the Seal.
@@ -385,7 +399,9 @@ class Shard:
 
     def role_changed(self, leading: bool) -> None:
         self._leader_tasks.role_changed(leading)
-        if not leading:
+        if leading:
+            self._led_term = self.group.term
+        else:
             self._writes.refuse_queue()
 
     def received(self, sender: int, data: bytes) -> None:  # noqa: ARG002 - part of StateMachine

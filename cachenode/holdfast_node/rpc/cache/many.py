@@ -86,6 +86,7 @@ class Runner:
             int(1000 * (call.deadline - call.began)),
         )
         if refusal := admission.refusal(context, size_bytes, rows.total, timeout_ms):
+            context.count_refusal(rows.namespace, refusal, rows.total)
             raise refusal
         _Run(self, rows, call, answer, done).start(size_bytes)
 

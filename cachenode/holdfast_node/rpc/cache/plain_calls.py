@@ -170,7 +170,7 @@ class _PlainCalls(ABC):
                 self._timer.cancel()
                 self._timer = self._loop.call_soon(self._flush, general)
             if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
-                done(partial(self._go_on_unless_late, found, general), found)
+                done(partial(self._go_on_unless_late, asked.namespace, found, general), found)
             else:
                 done(general, found)
 
@@ -182,12 +182,15 @@ class _PlainCalls(ABC):
             self._under_way += 1
             owing.add(group)
 
-    def _go_on_unless_late(self, problem: HoldfastError, general: General, data: bytes, call: Call) -> None:
+    def _go_on_unless_late(
+        self, namespace: str, problem: HoldfastError, general: General, data: bytes, call: Call
+    ) -> None:
         """An attempt that gets no answer would hide the cause, and leave a refused put in doubt."""
         now = self._context.now()
         if call.deadline - now >= min(LATE_S, LATE_SHARE * (now - call.began)):
             general(data, call)
         else:
+            self._context.count_refusal(namespace, problem)
             self._fail(problem, data, call)
 
     def _fail(self, problem: HoldfastError, _: Any, call: Call, /) -> None:

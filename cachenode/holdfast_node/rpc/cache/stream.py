@@ -49,7 +49,7 @@ class Frame(Batch):
         working: operations that have no result yet, each row of columns counted as one.
     """
 
-    __slots__ = ("began", "left", "size_bytes", "working")
+    __slots__ = ("left", "size_bytes", "working")
 
     def __init__(
         self,
@@ -64,12 +64,12 @@ class Frame(Batch):
             raw.namespace or DEFAULT_NAMESPACE,
             raw.session or session,
             reply,
+            began=now,
             deadline=now + (raw.timeout_ms or limits.TIMEOUT_MS_DEFAULT) / 1000,
             token=raw.token,
             answered_below=raw.answered_below,
             tag=raw.tag,
         )
-        self.began = now
         self.size_bytes = self.left = self.working = 0
 
 
@@ -90,7 +90,7 @@ class CacheStream:
         self._is_sending = False
         self._wake = asyncio.Event()
         self._fewer = asyncio.Event()
-        self._answers = Answers(context, self._wake.set)
+        self._answers = Answers(context, self._wake.set, for_node=call.caller.has_node_secret)
 
     async def run(self) -> None:
         """Reads frames until the client half-closes the stream, then sends the remaining results."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from holdfast.errors import Reason
-from holdfast_node.monitoring.metrics import METRICS, Histogram, Metrics, Traffic
+from holdfast_node.monitoring.histogram import Histogram
+from holdfast_node.monitoring.metrics import METRICS, Metrics, Traffic
 from prometheus_client.parser import text_string_to_metric_families
 
 SHARD = {d.name.removeprefix("holdfast_shard_"): 1.0 for d in METRICS if d.name.startswith("holdfast_shard_")}
@@ -64,6 +65,35 @@ def test_counters_show_what_was_counted() -> None:
     assert found["holdfast_operations_total", ("write",)] == 3
     assert found["holdfast_forwarded_total", ()] == 4
     assert found["holdfast_operation_errors_total", ("NOT_LEADER",)] == 3
+
+
+def test_only_namespaces_of_the_cluster_have_series() -> None:
+    """A request for an unknown name makes none, and those of a deleted namespace go."""
+    traffic = Traffic()
+    traffic.namespaces.follow(["kept", "deleted"])
+    for name in ("kept", "deleted", "unknown"):
+        traffic.namespaces.of(name).reads.add(0.001, 3)
+    traffic.namespaces.follow(["kept"])
+
+    found = samples(traffic)
+
+    assert found["holdfast_namespace_operations_total", ("read", "kept")] == 3
+    assert not [labels for _, labels in found if {"deleted", "unknown"} & set(labels)]
+
+
+def test_a_refusal_has_its_reason_and_its_limit() -> None:
+    """Other fields make no labels, and redirects and failed conditions are no refusals."""
+    traffic = Traffic()
+    traffic.namespaces.follow(["shop"])
+    shop = traffic.namespaces.of("shop")
+    shop.refused(Reason.BUSY, "limits.operations_per_s", 2)
+    shop.refused(Reason.INVALID, "txn.then.17.key")
+    shop.refused(Reason.NOT_LEADER, "")
+    shop.refused(Reason.CONDITION_FAILED, "")
+
+    found = {labels: n for (name, labels), n in samples(traffic).items() if "refusals" in name}
+
+    assert found == {("operations_per_s", "shop", "BUSY"): 2, ("", "shop", "INVALID"): 1}
 
 
 def test_an_unknown_figure_is_left_out() -> None:
