@@ -44,6 +44,7 @@ PURE = (
     "holdfast_node.shard.group_clock",
     "holdfast_node.cache",
     "holdfast_node.cache.*",
+    "holdfast_node.eviction.*",
     "holdfast_node.placement.[!cr]*",
     "holdfast_node.placement.cluster",
     "holdfast_node.placement.commands",

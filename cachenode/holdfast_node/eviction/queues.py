@@ -1,0 +1,210 @@
+"""What a policy remembers about keys: their order, a number for each, and which keys it has evicted.
+
+A dict would cost 40 to 100 bytes a key. `Queues` needs about 21: a reference to the key object that the shard
+holds anyway, and a cell in a hash table of byte strings.
+
+A read only changes the number in the key's cell. The policy moves the key when it comes first in its queue.
+
+Invariants:
+- A key is known exactly if it has a cell. The cell names the chunk in which the key is queued; references in
+  other chunks are left over, and are dropped when they come first or become too many.
+- Two keys with the same 32-bit hash count as one. Apart from that, no result depends on `hash()`, which is
+  used because clients cannot make it collide.
+- No call takes time for the number of keys.
+"""
+
+from __future__ import annotations
+
+import struct
+from array import array
+from bisect import bisect_left
+from collections.abc import Iterable
+from heapq import heapify, heappop, heappush
+from itertools import count
+from zlib import crc32
+
+_CHUNK_KEYS_MAX = 256
+# Larger groups of cells take longer to search, smaller ones more memory.
+_GROUP_CELLS_MAX = 64
+_HASH = struct.Struct("<I")
+_HASH_MASK = 2**32 - 1
+# A cell holds the hash, the label of the key's chunk, the key's size as an index of _SIZES, and the number.
+_LABEL_AT, _SIZE_AT, _NUMBER_AT = 4, 5, 6
+_SIZES = tuple(round(2 ** (index / 8)) for index in range(256))
+_packed = _HASH.pack
+
+# Rank, serial number, label, keys. The lowest bit of the label is the queue.
+_Chunk = tuple[int, int, int, list[bytes]]
+
+
+class Queues:
+    """Keys in two queues, 0 and 1. Each is ordered by rank, and within a rank by arrival.
+
+    Attributes:
+        count: of the keys in both queues.
+        sizes: the sum of the sizes of the keys in each queue. Each is rounded up by at most 9 %.
+    """
+
+    def __init__(self, number_format: str = "I") -> None:
+        """number_format: of each key's number, as for `struct`."""
+        self.count = 0
+        self.sizes = [0, 0]
+        self._cell = struct.Struct(f"<4sBB{number_format}")
+        self._number = struct.Struct(f"<{number_format}")
+        self._width = self._cell.size
+        # Extendible hashing (Fagin 1979): the low bits of a hash select a group; several may share one.
+        self._groups = [bytearray()]
+        self._mask = 0
+        self._heaps: tuple[list[_Chunk], list[_Chunk]] = ([], [])
+        self._last: tuple[dict[int, _Chunk], dict[int, _Chunk]] = ({}, {})  # by rank
+        self._serials = count()
+        self._left_over = 0
+        self._untidy: list[_Chunk] = []
+
+    def get(self, key: bytes) -> int | None:
+        """The key's number; None: it is not known."""
+        group, at = self._find(key)
+        return None if at < 0 else self._number.unpack_from(group, at + _NUMBER_AT)[0]
+
+    def set(self, keys: Iterable[bytes], number: int) -> None:
+        """Changes the number of those keys that are known."""
+        groups, mask, width, packed = self._groups, self._mask, self._width, self._number.pack(number)
+        for hashed in map(hash, keys):  # `_find` is repeated here, because this runs for every read
+            group = groups[hashed & mask]
+            at = group.find(_packed(hashed & _HASH_MASK))
+            if not at % width:
+                group[at + _NUMBER_AT : at + width] = packed
+
+    def resize(self, key: bytes, size: int) -> None:
+        """Changes the size of a key, if it is known."""
+        group, at = self._find(key)
+        if at >= 0:
+            index = bisect_left(_SIZES, size)
+            self.sizes[group[at + _LABEL_AT] & 1] += _SIZES[index] - _SIZES[group[at + _SIZE_AT]]
+            group[at + _SIZE_AT] = index
+
+    def push(self, queue: int, key: bytes, size: int, rank: int, number: int) -> None:
+        """Puts a key behind the others of its rank. Does nothing if it is known."""
+        hashed = hash(key) & _HASH_MASK
+        group, name = self._groups[hashed & self._mask], _packed(hashed)
+        if not group.find(name) % self._width:
+            return
+        chunk = self._last[queue].get(rank)
+        if chunk is None or len(chunk[3]) >= _CHUNK_KEYS_MAX:
+            serial = next(self._serials)
+            chunk = self._last[queue][rank] = (rank, serial, serial % 128 * 2 + queue, [])
+            heappush(self._heaps[queue], chunk)
+        chunk[3].append(key)
+        index = bisect_left(_SIZES, size)
+        self.count += 1
+        self.sizes[queue] += _SIZES[index]
+        group += self._cell.pack(name, chunk[2], index, number)
+        if len(group) > _GROUP_CELLS_MAX * self._width:
+            self._split(hashed & self._mask)
+
+    def pop(self, queue: int, *, only_changed: bool = False) -> tuple[bytes, int, int, int] | None:
+        """Forgets the first key of a queue and returns it, with its size, rank and number.
+
+        only_changed: only if its number is above its rank. None: nothing was taken; ask again.
+        """
+        heap = self._heaps[queue]
+        if not heap:
+            return None
+        rank, _, label, keys = chunk = heap[0]
+        while keys:
+            group, at = self._find(keys[0])
+            if at >= 0 and group[at + _LABEL_AT] == label:
+                _, _, index, number = self._cell.unpack_from(group, at)
+                if only_changed and number <= rank:
+                    return None
+                del group[at : at + self._width]
+                self.count -= 1
+                self.sizes[queue] -= _SIZES[index]
+                return keys.pop(0), _SIZES[index], rank, number
+            del keys[0]
+            self._left_over -= 1
+        heappop(heap)
+        if self._last[queue].get(rank) is chunk:
+            del self._last[queue][rank]
+        return None
+
+    def first_rank(self, queue: int) -> int:
+        """No key of the queue has a lower rank."""
+        heap = self._heaps[queue]
+        return heap[0][0] if heap else 0
+
+    def remove(self, key: bytes) -> None:
+        """Forgets a key, if it is known."""
+        group, at = self._find(key)
+        if at < 0:
+            return
+        self.count -= 1
+        self.sizes[group[at + _LABEL_AT] & 1] -= _SIZES[group[at + _SIZE_AT]]
+        del group[at : at + self._width]
+        self._left_over += 1
+        if self._left_over > _CHUNK_KEYS_MAX + self.count // 16:
+            self._tidy()
+
+    def _find(self, key: bytes) -> tuple[bytearray, int]:
+        """The key's group, and where its cell starts; -1: it has none."""
+        hashed = hash(key)
+        group = self._groups[hashed & self._mask]
+        at = group.find(_packed(hashed & _HASH_MASK))
+        return group, -1 if at % self._width else at
+
+    def _split(self, index: int) -> None:
+        """Divides a group by the next bit of the hashes."""
+        groups, width = self._groups, self._width
+        group, bit = groups[index], len(groups)
+        while bit > 1 and groups[index ^ (bit // 2)] is group:
+            bit //= 2
+        if bit == len(groups):
+            groups *= 2
+            self._mask = len(groups) - 1
+        halves = bytearray(), bytearray()
+        for at in range(0, len(group), width):
+            halves[bool(_HASH.unpack_from(group, at)[0] & bit)].extend(group[at : at + width])
+        for each in range(index % bit, len(groups), bit):
+            groups[each] = halves[bool(each & bit)]
+
+    def _tidy(self) -> None:
+        """Drops the references that are left over in one chunk. They keep deleted keys in memory."""
+        if not self._untidy:
+            for heap, last in zip(self._heaps, self._last, strict=True):
+                heap[:] = [chunk for chunk in heap if chunk[3]]
+                heapify(heap)
+                for rank in [rank for rank, chunk in last.items() if not chunk[3]]:
+                    del last[rank]
+                self._untidy += heap
+        _, _, label, keys = self._untidy.pop()
+        cells = {key: self._find(key) for key in keys}
+        kept = [key for key, (group, at) in cells.items() if at >= 0 and group[at + _LABEL_AT] == label]
+        self._left_over -= len(keys) - len(kept)
+        keys[:] = kept
+
+
+class Ghosts:
+    """A time for each of the keys that were evicted lately, in 4 bytes. A later key may displace it."""
+
+    _TIME_BITS = 18
+    _TIME_MASK = 2**_TIME_BITS - 1
+
+    def __init__(self) -> None:
+        self._cells = array("I", [0])
+
+    def add(self, key: bytes, time: int, capacity: int) -> None:
+        """Remembers a key. Forgets all others if `capacity` has changed much."""
+        if not 0.75 * capacity <= len(self._cells) <= 1.25 * capacity + 1:
+            self._cells = array("I", [0]) * (capacity | 1)
+        hashed = crc32(key)
+        self._cells[hashed % len(self._cells)] = hashed & ~self._TIME_MASK | time & self._TIME_MASK
+
+    def take(self, key: bytes, now: int) -> int:
+        """Forgets a key and returns its time; 0: it is not known."""
+        hashed = crc32(key)
+        at = hashed % len(self._cells)
+        cell = self._cells[at]
+        if not cell or (cell ^ hashed) > self._TIME_MASK:
+            return 0
+        self._cells[at] = 0
+        return max(0, now - ((now - cell) & self._TIME_MASK))
