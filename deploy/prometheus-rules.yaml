@@ -111,7 +111,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Over 85 % of the memory available to {{ $labels.instance }} of cluster {{ $labels.cluster }} is used"
-          action: "Raise the limit or add nodes. At the limit the process ends, and the other replicas may be as full."
+          action: "The node is giving up memory for keys. Look for many watches or connections, or for other processes; raise the limit or add nodes."
+      - alert: HoldfastMemoryFull
+        expr: holdfast_memory_full == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of cluster {{ $labels.cluster }} has no memory for more keys: namespaces that never evict refuse to grow"
+          action: "Delete keys, raise the limit or add nodes. holdfast plan explain says why no replica moves away."
       - alert: HoldfastLeaderChurn
         expr: max by (cluster, shard) (increase(holdfast_shard_leader_changes_total[10m])) > 5
         labels: {severity: warning}

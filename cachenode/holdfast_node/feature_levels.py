@@ -44,6 +44,8 @@ PROBES_LEVEL: Final = 3
 FIVE_REPLICAS_LEVEL: Final = 4
 REVOCATION_LEVEL: Final = 4
 RECOVERY_LEVEL: Final = 4
+MEMORY_REPORTS_LEVEL: Final = 4
+"""Of the receiver's program. They are not stored, so the active level does not matter."""
 LIMITS_LEVEL: Final = 4
 
 

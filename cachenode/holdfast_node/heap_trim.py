@@ -1,4 +1,4 @@
-"""Returns freed memory to the operating system, every 30 seconds.
+"""Returns freed memory to the operating system, every 30 seconds and when memory is short.
 
 glibc keeps free memory that lies between blocks in use. After a log had grown and was replaced by a snapshot,
 130 to 170 MB of a node with a million keys were free and still resident. A lower M_MMAP_THRESHOLD, with which
@@ -12,11 +12,49 @@ import asyncio
 import ctypes
 
 TRIM_EVERY_S = 30.0
+STACK_BYTES = 1 << 20
+LARGE_BYTES = 256 << 10
+_LIBC = ctypes.CDLL(None)
+_M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8
+
+
+class _Mallinfo(ctypes.Structure):
+    _fields_ = (("before", ctypes.c_size_t * 8), ("fordblks", ctypes.c_size_t), ("keepcost", ctypes.c_size_t))
+
+
+def make_threads_small() -> None:
+    """Call it before threads start. Rlimits count what each reserves: by default 72 MiB of addresses."""
+    if hasattr(_LIBC, "pthread_setattr_default_np"):  # it holds for the threads of gRPC too
+        attributes = (ctypes.c_uint64 * 16)()  # larger than any pthread_attr_t
+        _LIBC.pthread_attr_init(attributes)
+        _LIBC.pthread_attr_setstacksize(attributes, ctypes.c_size_t(STACK_BYTES))
+        _LIBC.pthread_setattr_default_np(attributes)
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.mallopt(_M_ARENA_MAX, 1)
+
+
+def map_large_blocks() -> None:
+    """For a process under an rlimit, which counts the gaps in the heap even after a trim."""
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.mallopt(_M_MMAP_THRESHOLD, LARGE_BYTES)
+
+
+def free_bytes() -> int:
+    """The addresses that glibc holds for later allocations. It visits every free block. 0: unknown."""
+    if not hasattr(_LIBC, "mallinfo2"):
+        return 0
+    _LIBC.mallinfo2.restype = _Mallinfo
+    return int(_LIBC.mallinfo2().fordblks)
+
+
+def trim_soon() -> None:
+    """Starts one trim in another thread."""
+    if hasattr(_LIBC, "malloc_trim"):
+        asyncio.get_running_loop().run_in_executor(None, _LIBC.malloc_trim, 0)
 
 
 async def trim_heap() -> None:
     """Runs until it is cancelled, or returns immediately if the C library has no malloc_trim."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    while trim is not None:
+    while hasattr(_LIBC, "malloc_trim"):
         await asyncio.sleep(TRIM_EVERY_S)
-        await asyncio.to_thread(trim, 0)
+        trim_soon()

@@ -199,8 +199,6 @@ BUDGET_BYTES_DEFAULT: Final = 256 * MIB
 HISTORY_EVENTS_MAX: Final = 1_000_000
 HISTORY_EVENTS_DEFAULT: Final = HISTORY_EVENTS_MAX
 HISTORY_BYTES_DEFAULT: Final = 32 * MIB
-# The histories, logs in memory and send windows of all shards.
-NODE_BUFFER_BYTES_MAX: Final = 256 * MIB
 # Added to the size of each event's key and values.
 EVENT_OVERHEAD_BYTES: Final = 128
 # Events that one entry may drop from the history: more than an entry can add. After a bound was lowered,
@@ -210,6 +208,23 @@ HISTORY_TRIM_MAX: Final = 4 * ENTRY_KEYS_MAX
 SIFTED_AN_ENTRY: Final = 2048
 # A single large value may exceed it.
 CHUNK_BYTES_MAX: Final = 256 * KIB
+
+# ---- a node's memory (memory/division.py) --------------------------------------------------------------
+
+# The memory that a key and a deadline take besides what counts against the budget.
+KEY_MEMORY_BYTES: Final = 112
+DEADLINE_MEMORY_BYTES: Final = 80
+# Of a node's memory for keys: what namespaces that never evict may fill. Beyond it: OUT_OF_SPACE. The rest
+# keeps the caches working.
+KEPT_SHARE: Final = 7 / 8
+# No setting may be lower, and other processes cannot press a node's limit below it.
+NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
+# With less free memory the limits on streaming calls and watchers fall in proportion. One change of a key can
+# give each call a response of RESPONSE_FREE_BYTES at the same moment.
+ROOM_FOR_STREAMS_BYTES: Final = 2048 * MIB
+# The same for the limits on the bytes of requests and responses, which always keep a share.
+ROOM_FOR_BUFFERS_BYTES: Final = 1024 * MIB
+LEAST_BUFFERS_SHARE: Final = 0.2
 
 # ---- reshape (a Seal beyond these limits is refused as an unknown entry) --------------------------------
 
@@ -255,5 +270,7 @@ assert TXN_BYTES_MAX <= OPERATION_BYTES_MAX, "a transaction must be an operation
 assert HISTORY_TRIM_MAX > 2 * ENTRY_KEYS_MAX, "history must shrink faster than entries can fill it"
 assert SCAN_ITEMS_DEFAULT <= SCAN_ITEMS_MAX, "the default page must be allowed"
 assert REPEAT_VALUE_BYTES_MAX <= REPEAT_SESSION_VALUE_BYTES_MAX <= REPEAT_TABLE_BYTES_MAX, "parts fit wholes"
-assert HISTORY_BYTES_DEFAULT <= NODE_BUFFER_BYTES_MAX, "one shard's history must fit the node"
+assert MESSAGE_BYTES_MAX < NODE_RECEIVED_BYTES_MAX * LEAST_BUFFERS_SHARE, (
+    "the largest request must always fit"
+)
 assert BUCKET_KEYS_MAX >= 4, "a bucket must be worth splitting"

@@ -2,6 +2,7 @@
 
 - Reports: from every node to the nodes of the placement group.
 - Orders and cluster metadata: from the placement leader to every node.
+- Reports of memory: between nodes that share a shard.
 - Polls for the access table, and their answers.
 
 Delivery is not guaranteed, and need not be: the sender repeats a message until it takes effect.
@@ -67,6 +68,32 @@ class CopyReport(NamedTuple):
     started: bool = True
 
 
+class MemoryReport(NamedTuple):
+    """The memory of a node, and what it allows its shards; see node_messages.proto. Limit 0: unknown."""
+
+    limit_bytes: int = 0
+    used_bytes: int = 0
+    keys_bytes: int = 0
+    keys_bytes_max: int = 0
+    kept_bytes: int = 0
+    is_full: bool = False
+    cache_bytes_max: int = 0
+    history_bytes_max: int = 0
+    paused_groups: tuple[int, ...] = ()
+
+    @property
+    def keys_percent(self) -> int:
+        """How full its memory for keys is."""
+        return 100 * self.keys_bytes // max(1, self.keys_bytes_max)
+
+    def shortage(self, node: int) -> str:
+        """What to say when the node has no room for more keys."""
+        return (
+            f"node {node} has no memory for more keys within its limit of {self.limit_bytes >> 20} MiB:"
+            " delete keys, give it more memory, or add nodes"
+        )
+
+
 class Report(NamedTuple):
     """What a node holds and how busy it is; see node_messages.proto."""
 
@@ -79,6 +106,7 @@ class Report(NamedTuple):
     program_level: int = 0
     stored_level: int = 0
     spare_cpu_percent: int | None = None
+    memory: MemoryReport = MemoryReport()
 
 
 class SealOrder(NamedTuple):
@@ -235,7 +263,7 @@ Order = (
     | CreateOrder
     | StoreLevelOrder
 )
-NodeMessage = Report | Order | ClusterMetadata | AccessPoll | AccessUpdate
+NodeMessage = Report | MemoryReport | Order | ClusterMetadata | AccessPoll | AccessUpdate
 
 
 class ReplicaDescriptor(NamedTuple):
@@ -278,6 +306,7 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             program_level=message.program_level,
             stored_level=message.stored_level,
             spare_cpu_percent=message.spare_cpu_percent,
+            memory=pb.MemoryReport(**message.memory._asdict()) if message.memory.limit_bytes else None,
         )
         report.MergeFromString(_write_replicas(message.replicas))
         return pb.NodeMessage(report=report)
@@ -292,6 +321,8 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             incarnation=message.incarnation,
         )
         return pb.NodeMessage(cluster_metadata=metadata)
+    if isinstance(message, MemoryReport):
+        return pb.NodeMessage(memory_report=pb.MemoryReport(**message._asdict()))
     if isinstance(message, AccessPoll):
         return pb.NodeMessage(access_poll=pb.AccessPoll(**message._asdict()))
     if isinstance(message, AccessUpdate):
@@ -355,6 +386,8 @@ def decode(data: bytes) -> NodeMessage:
         kind = envelope.WhichOneof("message")
         if kind == "report":
             return _read_report(envelope.report)
+        if kind == "memory_report":
+            return _read_memory(envelope.memory_report)
         if kind == "order":
             return _read_order(envelope.order)
         if kind == "access_poll":
@@ -387,7 +420,7 @@ T = TypeVar("T", bound=Any)
 
 _FIELDS: dict[Any, attrgetter[tuple[Any, ...]]] = {
     kind: attrgetter(*kind._fields)
-    for kind in (ReplicaReport, CopyReport, TransferOrder, NodeMetadata, NamespaceMetadata)
+    for kind in (ReplicaReport, CopyReport, MemoryReport, TransferOrder, NodeMetadata, NamespaceMetadata)
 }
 """Reads all fields of a message in one call: a report holds hundreds of these messages."""
 
@@ -404,6 +437,10 @@ def _read_replicas(data: bytes) -> tuple[ReplicaReport, ...]:
     return tuple([_same(ReplicaReport, replica) for replica in pb.Report.FromString(data).replicas])
 
 
+def _read_memory(message: pb.MemoryReport) -> MemoryReport:
+    return _same(MemoryReport, message)._replace(paused_groups=tuple(message.paused_groups))
+
+
 def _read_report(message: pb.Report) -> Report:
     """Clears all fields of `message` but its replicas."""
     report = Report(
@@ -416,6 +453,7 @@ def _read_report(message: pb.Report) -> Report:
         message.program_level,
         message.stored_level,
         message.spare_cpu_percent if message.HasField("spare_cpu_percent") else None,
+        _read_memory(message.memory),
     )
     for field in pb.Report.DESCRIPTOR.fields:
         if field.name != "replicas":

@@ -24,7 +24,7 @@ from holdfast_raft.transport.tcp import TcpTransport
 from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import Wal
 
-from holdfast_node import heap_trim, node_messages
+from holdfast_node import heap_trim, limits, node_messages
 from holdfast_node.access.audit import AuditLog
 from holdfast_node.access.gate import Gate
 from holdfast_node.cache.state import State
@@ -36,9 +36,9 @@ from holdfast_node.data_directory import (
     OutdatedError,
     SecondProcessError,
 )
-from holdfast_node.feature_levels import LEVEL_MAX
-from holdfast_node.limits import PEER_PORT_ABOVE
-from holdfast_node.monitoring import health, stopped_replicas
+from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
+from holdfast_node.memory.keeper import MemoryKeeper
+from holdfast_node.monitoring import health, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.pages import Page
 from holdfast_node.monitoring.spare_cpu import SpareCpu
@@ -415,6 +415,8 @@ class NodeParts:
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
+        keeper = MemoryKeeper(self._core, self._measure_memory, self._reads_memory_reports, self._fit_buffers)
+        background.append(keeper.run())
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         for work in background:
@@ -424,6 +426,24 @@ class NodeParts:
         self._transport.start()
         self._core.start()
         self._driver.wake_soon()
+
+    def _measure_memory(self) -> memory.Use | None:
+        hosts = [node.address.rpartition(":")[0] for node in self._core.addresses.nodes()]
+        nodes = max(1, hosts.count(self.config.advertise.rpartition(":")[0]))
+        return memory.own_limit(setting_bytes=self.config.memory_limit_bytes, nodes=nodes)
+
+    def _reads_memory_reports(self, node: int) -> bool:
+        hello = self._transport.last_hello(node)
+        return hello is not None and hello.program_level >= MEMORY_REPORTS_LEVEL
+
+    def _fit_buffers(self, free_bytes: int) -> None:
+        """Lowers the limits on requests, responses and watches while little memory is free."""
+        streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
+        bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
+        self._budget.fit(streams_share, bytes_share)
+        self._server.calls.share = streams_share
+        self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share
+        self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
 
     async def _watch_replicas(self) -> None:
         replicas = stopped_replicas.StoppedReplicas(
@@ -488,7 +508,7 @@ class NodeParts:
         except OSError as problem:
             raise PortInUseError(
                 f"cannot listen on {address} for other nodes: {problem}. The default of `peer_port` is the"
-                f" gRPC port + {PEER_PORT_ABOVE}"
+                f" gRPC port + {limits.PEER_PORT_ABOVE}"
             ) from None
 
     def _show_pages(self) -> None:

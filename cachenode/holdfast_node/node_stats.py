@@ -123,6 +123,10 @@ class NodeStats:
     def problems(self) -> Sequence[str]:
         return [*self.other_cluster.problems(), *self.differences.problems()]
 
+    def _memory_warnings(self) -> list[str]:
+        own = self._core.agent.memory
+        return [own.shortage(self._config.node)] if own.is_full else []
+
     def _own(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
         config = self._config
         return NodeView(
@@ -204,6 +208,7 @@ class NodeStats:
                 *(self._tls.warnings() if self._tls else ()),
                 *self._gate.warnings(),
                 *self.other_cluster.problems(),
+                *self._memory_warnings(),
             ),
             knows_rights=self._gate.is_known.is_set(),
         )
@@ -285,8 +290,15 @@ class NodeStats:
             "auth_enabled": float(self._gate.enabled),
             "auth_stale": float(self._gate.is_stale),
         }
-        if use := memory.nearest_limit():
+        if use := memory.nearest_limit(setting_bytes=self._config.memory_limit_bytes):
             figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
+            figures["memory_resident_bytes"] = memory.resident_bytes()
+        if (own := self._core.agent.memory).limit_bytes:
+            figures["memory_keys_bytes"], figures["memory_keys_limit_bytes"] = (
+                own.keys_bytes,
+                own.keys_bytes_max,
+            )
+            figures["memory_full"] = float(own.is_full)
         if self._tls is not None:
             figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
             figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))

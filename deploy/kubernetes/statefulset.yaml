@@ -97,7 +97,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 12
-          # No CPU limit: throttling delays heartbeats. Memory: docs/operations/capacity.md.
+          # No CPU limit: throttling delays heartbeats. The node stays below its memory limit, of which
+          # about half is for keys: docs/operations/memory.md.
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

@@ -41,6 +41,7 @@ tests:
       - {series: 'holdfast_audit_failing{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_memory_used_bytes{cluster="blue", instance="n1"}', values: "84x120"}
       - {series: 'holdfast_memory_limit_bytes{cluster="blue", instance="n1"}', values: "100x120"}
+      - {series: 'holdfast_memory_full{cluster="blue", instance="n1"}', values: "0x120"}
       # A restart cures a replica.
       - {series: 'holdfast_replicas_stopped{cluster="blue", instance="n1"}', values: "0x114 1x3 0x1"}
       # Many stalls, none above 0.5 s.
@@ -198,12 +199,14 @@ tests:
       - {series: 'holdfast_loop_stall_seconds_bucket{cluster="blue", instance="n1", le="0.5"}', values: "0+1x60"}
       - {series: 'holdfast_memory_used_bytes{cluster="blue", instance="n1"}', values: "86x60"}
       - {series: 'holdfast_memory_limit_bytes{cluster="blue", instance="n1"}', values: "100x60"}
+      - {series: 'holdfast_memory_full{cluster="blue", instance="n1"}', values: "1x60"}
       - {series: 'holdfast_replicas_stopped{cluster="blue", instance="n1"}', values: "1x60"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 12m
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastMemoryNearlyFull", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastMemoryFull", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastReplicaStopped", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastLeaderChurn", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastReplicaLagging", alertstate="firing", severity="warning", cluster="blue", instance="n1", shard="2"}', value: 1}

@@ -42,6 +42,7 @@ PURE = (
     "holdfast_node.limits",
     "holdfast_node.node.shard_routing",
     "holdfast_node.shard.group_clock",
+    "holdfast_node.memory.division",
     "holdfast_node.cache",
     "holdfast_node.cache.*",
     "holdfast_node.eviction.*",

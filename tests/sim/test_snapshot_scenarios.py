@@ -258,3 +258,21 @@ def test_a_long_log_is_freed_in_steps(monkeypatch) -> None:
 
     assert cluster.world.run_until(is_freed, 1.0)
     assert bases == [1, 11, 21, 31, 41, 47]
+
+
+def test_a_follower_without_memory_for_two_states_drops_its_own_before_it_builds_the_next() -> None:
+    """It keeps its state until the file is durable, and then catches up like any other."""
+    cluster = Cluster(seed=5, log_limits=OFTEN)
+    leader, _, behind = behind_the_log(cluster)
+    dropped: list[int] = []
+    assert behind.driver is not None
+    behind.driver.fits_twice, behind.driver.drop_state = lambda _: False, dropped.append
+    cluster.rejoin(behind)
+    assert cluster.world.run_until(lambda: is_finishing(behind), 120)
+    under_way = receiving(behind)
+    assert under_way is not None
+    assert (under_way.builder, dropped) == (None, [])
+
+    cluster.settle()
+
+    assert (behind.tape(), dropped) == (leader.tape(), [2])

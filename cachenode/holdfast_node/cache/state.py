@@ -125,6 +125,18 @@ class State:
         return self._space.buckets.byte_count
 
     @property
+    def memory_bytes(self) -> int:
+        """An estimate of the memory that the keys take."""
+        buckets = self._space.buckets
+        deadlines = buckets.deadlines.count * limits.DEADLINE_MEMORY_BYTES
+        return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES + deadlines
+
+    @property
+    def history_bytes(self) -> int:
+        """The size of the history as counted against its bound."""
+        return self._space.history.byte_count
+
+    @property
     def sealed(self) -> Sealed | None:
         """The seal under which the state is frozen; None: it is not."""
         return self._seal_state.sealed

@@ -110,6 +110,7 @@ class Config:
     connections_max: int
     tls: TlsConfig | None
     compare_interval_ms: int
+    memory_limit_bytes: int
     restore: bool
     join_token: str = field(repr=False)
     open_metrics: bool
@@ -201,6 +202,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         data_dir=Path(top["data_dir"]).expanduser(),
         init=top["init"] or top["restore"],
         compare_interval_ms=top["compare_interval_ms"],
+        memory_limit_bytes=top["memory_limit_bytes"],
         restore=top["restore"],
         join_token=top["join_token"],
         **auth,

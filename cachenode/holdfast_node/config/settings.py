@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Literal, NamedTuple
 
 from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.limits import NODE_MEMORY_BYTES_MIN
 
 MIB = 1024 * 1024
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -143,6 +144,16 @@ SETTINGS: tuple[Setting, ...] = (
         " it. Further ones are closed.",
         16,
         10_000_000,
+    ),
+    Setting(
+        "memory_limit_bytes",
+        int,
+        0,
+        "The most memory that the node may use; with `processes`, each of them. The limits of its control"
+        " group, its process and its machine hold as well, and only they if this is not set.",
+        NODE_MEMORY_BYTES_MIN,
+        1 << 50,
+        unit="bytes",
     ),
     Setting(
         "compare_interval_ms",

@@ -15,8 +15,10 @@ import resource
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
+from holdfast_node import heap_trim
+from holdfast_node.limits import NODE_MEMORY_BYTES_MIN
 from holdfast_node.monitoring.spare_cpu import control_groups
 
 log = logging.getLogger(__name__)
@@ -25,6 +27,10 @@ EXIT_OUT_OF_MEMORY: Final = 71
 """EX_OSERR of sysexits.h."""
 PROBE_BYTES: Final = 256 << 20
 """If the process can still get so much, a failed allocation was absurd, perhaps because of a request."""
+
+_NO_LIMIT: Final = 1 << 62
+"""Version 1 of control groups shows a higher number if there is none."""
+T = TypeVar("T")
 
 # By version: the folder, the files with limits, and the line of memory.stat that leaves out cached files.
 _CONTROL_GROUPS: Final = {
@@ -40,13 +46,53 @@ class Use(NamedTuple):
     limit_bytes: int
 
 
-def nearest_limit(root: Path = Path("/")) -> Use | None:
-    """Of machine, control groups and process: the limit of which most is used. None: /proc does not tell."""
-    found: list[Use] = []
-    for uses in (_of_process(root), _of_machine(root), _of_control_groups(root)):
-        with contextlib.suppress(OSError, ValueError, LookupError):
-            found.extend(uses)
+def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
+    """Of machine, control groups, process and setting: the limit of which most is used. None: unknown."""
+    found = _read(_of_setting(root, setting_bytes), _of_process(root), _of_machine(root), _of_groups(root))
     return max(found, key=lambda use: use.used_bytes / max(use.limit_bytes, 1), default=None)
+
+
+def own_limit(root: Path = Path("/"), setting_bytes: int = 0, nodes: int = 1) -> Use | None:
+    """What this process uses, and the most that it may use. None: unknown.
+
+    Of a machine or a control group it may use what it has, and its share of what is free.
+    nodes: how many run on this host.
+    """
+    found = _read(_of_setting(root, setting_bytes))
+    for used, limit in _read(_of_process(root)):
+        heap_trim.map_large_blocks()  # here, because a limit can be set at any time
+        # These limits count the gaps in the heap, of which about half can be used again.
+        found.append(Use(used - (heap_trim.free_bytes() // 2 if 4 * used > 3 * limit else 0), limit))
+    for own in _read(_resident(root)):
+        for used, limit in _read(_of_machine(root), _of_groups(root)):
+            share = max(1 / nodes, min(1, own / max(used, 1)))
+            most = max(own + int(share * (limit - used)), NODE_MEMORY_BYTES_MIN)
+            found.append(Use(own, min(most, limit)))
+    return min(found, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
+
+
+def resident_bytes() -> int:
+    """The resident memory of this process without mapped files; 0: unknown."""
+    return sum(_read(_resident(Path("/"))))
+
+
+def _read(*sources: Iterator[T]) -> list[T]:
+    """What the sources yield, as far as the system has their files."""
+    found: list[T] = []
+    for source in sources:
+        with contextlib.suppress(OSError, ValueError, LookupError):
+            found.extend(source)
+    return found
+
+
+def _resident(root: Path) -> Iterator[int]:
+    _, resident, of_files, *_ = (root / "proc/self/statm").read_text().split()
+    yield (int(resident) - int(of_files)) * mmap.PAGESIZE
+
+
+def _of_setting(root: Path, setting_bytes: int) -> Iterator[Use]:
+    if setting_bytes:
+        yield Use(_number(root / "proc/self/status", "VmRSS:") << 10, setting_bytes)
 
 
 def _of_process(root: Path) -> Iterator[Use]:
@@ -60,12 +106,14 @@ def _of_machine(root: Path) -> Iterator[Use]:
     yield Use(total - available, total)
 
 
-def _of_control_groups(root: Path) -> Iterator[Use]:
+def _of_groups(root: Path) -> Iterator[Use]:
     for group, version in control_groups(root, "memory"):
         mount, files, name = _CONTROL_GROUPS[version]
         for file in files:
             with contextlib.suppress(FileNotFoundError):  # no controller, or mounted under another name
-                if (limit := (root / mount / group / file).read_text().strip()) != "max":
+                if (limit := (root / mount / group / file).read_text().strip()) != "max" and int(
+                    limit
+                ) < _NO_LIMIT:
                     yield Use(_number(root / mount / group / "memory.stat", name), int(limit))
 
 

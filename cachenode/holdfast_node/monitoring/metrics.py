@@ -213,13 +213,31 @@ METRICS: tuple[Described, ...] = (
         "holdfast_memory_limit_bytes",
         "gauge",
         (),
-        "The memory limit that is nearest to being reached: of the process, a control group or the machine.",
+        "The nearest memory limit: of the setting, the process, a control group or the machine.",
     ),
     Described(
         "holdfast_memory_used_bytes",
         "gauge",
         (),
         "Memory that counts towards this limit, without cached files.",
+    ),
+    Described(
+        "holdfast_memory_resident_bytes", "gauge", (), "Resident memory of the process, without files."
+    ),
+    Described(
+        "holdfast_memory_keys_bytes", "gauge", (), "Estimated memory of the keys of all replicas here."
+    ),
+    Described(
+        "holdfast_memory_keys_limit_bytes",
+        "gauge",
+        (),
+        "Memory that these keys may take. At it, caches evict although their budgets have room.",
+    ),
+    Described(
+        "holdfast_memory_full",
+        "gauge",
+        (),
+        "1 if shards that never evict refuse to grow because of this node.",
     ),
     Described("holdfast_feature_level", "gauge", (), "The active feature level, as this node knows it."),
     Described(

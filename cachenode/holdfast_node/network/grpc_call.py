@@ -162,9 +162,7 @@ class GrpcCall(Call):
 
     def evict(self) -> None:
         """Refuses the call, because the node has no memory for its request."""
-        message = (
-            f"the node holds {limits.NODE_RECEIVED_BYTES_MAX} bytes of requests: retry, with fewer at a time"
-        )
+        message = "the node holds as many bytes of requests as it can: retry, with fewer at a time"
         self._refuse(error(Reason.BUSY, message, retry_after_ms=500))
 
     def _refuse(self, problem: HoldfastError) -> None:

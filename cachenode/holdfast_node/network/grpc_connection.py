@@ -152,7 +152,7 @@ class GrpcConnection:
             and self.port.limits_streaming
             and self.streaming >= limits.FEW_STREAMING_CALLS
         )
-        if is_limited and calls.streaming >= limits.NODE_STREAMING_CALLS_MAX:
+        if is_limited and calls.streaming >= limits.NODE_STREAMING_CALLS_MAX * calls.share:
             return False
         return calls.open < limits.NODE_CALLS_MAX + reserve
 

@@ -25,6 +25,7 @@ class Received:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.bytes = 0
+        self.share = 1.0  # of the limit; less while memory is short
         self._now = now
         self._since: dict[Holder, float] = {}  # those that may be evicted, oldest first
 
@@ -38,7 +39,7 @@ class Received:
         self.bytes += size_bytes - holder.held_bytes
         holder.held_bytes = size_bytes
         reserve = limits.NODE_RECEIVED_BYTES_RESERVE if size_bytes <= limits.SMALL_REQUEST_BYTES else 0
-        while grows and self.bytes > limits.NODE_RECEIVED_BYTES_MAX + reserve:
+        while grows and self.bytes > limits.NODE_RECEIVED_BYTES_MAX * self.share + reserve:
             oldest, since = next(iter(self._since.items()), (holder, 0.0))
             if oldest is holder or self._now() - since < STALE_S:
                 return False
@@ -64,6 +65,7 @@ class Untaken:
 
     def __init__(self) -> None:
         self.bytes = 0
+        self.share = 1.0  # as in Received
         self._holders: set[Holder] = set()
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
@@ -74,7 +76,7 @@ class Untaken:
             self._holders.discard(holder)
             return
         self._holders.add(holder)
-        while self.bytes > limits.NODE_UNTAKEN_BYTES_MAX:
+        while self.bytes > limits.NODE_UNTAKEN_BYTES_MAX * self.share:
             largest = max(self._holders, key=lambda each: each.held_bytes)
             self.hold(largest, 0)
             largest.evict()

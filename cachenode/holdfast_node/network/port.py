@@ -24,10 +24,11 @@ class Flushable(Protocol):
 class Calls:
     """The gRPC calls of all ports. Each connection sends the output of one pass of the loop together."""
 
-    __slots__ = ("_loop", "_unflushed", "open", "streaming")
+    __slots__ = ("_loop", "_unflushed", "open", "share", "streaming")
 
     def __init__(self) -> None:
         self.open = self.streaming = 0
+        self.share = 1.0  # of the limit on streaming calls; less while memory is short
         self._loop = asyncio.get_running_loop()
         self._unflushed: list[Flushable] = []
 

@@ -88,6 +88,7 @@ class Server:
         self._opening: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._main: Port | None = None
+        self.calls, self.received, self.untaken = Calls(), Received(context.now), Untaken()
         self._has_warned = self._is_draining = False
 
     def open(self, methods: Methods, for_devices: Methods, direct: Handler) -> None:
@@ -97,9 +98,9 @@ class Server:
         self._main = main = Port(
             now=context.now,
             caller_of=context.caller,
-            calls=Calls(),
-            received=Received(context.now),
-            untaken=Untaken(),
+            calls=self.calls,
+            received=self.received,
+            untaken=self.untaken,
             methods=methods,
             certificates=self._tls,
             pacer=Pacer(REQUESTS_S),

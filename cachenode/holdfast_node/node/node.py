@@ -108,6 +108,8 @@ class NodeCore:
         """Called after the map has changed."""
         self.receive_access: Callable[[int, AccessPoll | AccessUpdate], None] = lambda *_: None
         """Set by access_sync.py."""
+        self.receive_memory: Callable[[int, node_messages.MemoryReport], None] = lambda *_: None
+        """Set by memory/keeper.py."""
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}

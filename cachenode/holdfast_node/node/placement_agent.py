@@ -73,6 +73,7 @@ class MessageReceiver(Protocol):
     epoch: int
     """Epoch of the map that this node uses."""
     receive_access: Callable[[int, node_messages.AccessPoll | node_messages.AccessUpdate], None]
+    receive_memory: Callable[[int, node_messages.MemoryReport], None]
 
     def receive_report(self, sender: int, report: Report) -> None: ...
     def update_metadata(self, metadata: ClusterMetadata) -> None: ...
@@ -103,6 +104,8 @@ class PlacementAgent:
         self._addresses = addresses
         self._receiver = receiver
         self._levels = levels
+        self.memory = node_messages.MemoryReport()
+        """Kept up to date by memory/keeper.py."""
         self.obeys = True
         """False during a recovery: orders are ignored."""
         self.plan_min = 0
@@ -167,6 +170,7 @@ class PlacementAgent:
             LEVEL_MAX,
             self._levels.stored_level,
             self._figures.spare_cpu_percent(),
+            self.memory,
         )
 
     def _replicas(self) -> tuple[ReplicaReport, ...]:
@@ -233,6 +237,8 @@ class PlacementAgent:
         """Handles a message of another node, or of this one."""
         if isinstance(message, Report):
             self._receiver.receive_report(sender, message)
+        elif isinstance(message, node_messages.MemoryReport):
+            self._receiver.receive_memory(sender, message)
         elif isinstance(message, ClusterMetadata):
             self._receiver.update_metadata(message)
         elif isinstance(message, node_messages.AccessPoll | node_messages.AccessUpdate):

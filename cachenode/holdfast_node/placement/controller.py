@@ -293,7 +293,10 @@ class PlacementController:
 
     def _situation(self, now: float) -> object:
         """What the policies decide by while no shard has load, apart from the time."""
-        reports = {n: (last.report.replicas, last.report.disk_full) for n, last in self.last_reports.items()}
+        reports = {
+            node: (last.report.replicas, last.report.disk_full, last.report.memory.keys_percent)
+            for node, last in self.last_reports.items()
+        }
         down_ms = [self._down_ms(node, now) for node in self.replica.state.members()]
         return self.led_since, self.replica.group.applied_index, down_ms, reports
 
@@ -384,6 +387,7 @@ class PlacementController:
                 held.get(number, 0),
                 last.report.disk_full,
                 last.report.spare_cpu_percent,
+                last.report.memory,
             )
             for number, last in self.last_reports.items()
         }

@@ -53,8 +53,8 @@ def refusal(context: NodeContext, size_bytes: int, operations: int, timeout_ms: 
     # A timeout above the default does not raise the limit: a patient caller must not take the room of others.
     milliseconds = max(1000, min(timeout_ms or limits.TIMEOUT_MS_DEFAULT, limits.TIMEOUT_MS_DEFAULT))
     operations_max = limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND * milliseconds // 1000
-    if traffic.in_flight_bytes + size_bytes > limits.NODE_IN_FLIGHT_BYTES_MAX:
-        held = f"{limits.NODE_IN_FLIGHT_BYTES_MAX} bytes"
+    if traffic.in_flight_bytes + size_bytes > limits.NODE_IN_FLIGHT_BYTES_MAX * context.buffers_share:
+        held = f"{int(limits.NODE_IN_FLIGHT_BYTES_MAX * context.buffers_share)} bytes"
     elif traffic.in_flight_operations + operations > operations_max:
         held = f"{traffic.in_flight_operations} operations"
     else:

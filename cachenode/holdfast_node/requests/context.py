@@ -42,6 +42,7 @@ class NodeContext:
         is_node_proof: see `Caller`.
         direct_address: where clients reach the direct path; empty: it is off.
         unsent: the memory of responses.
+        buffers_share: of the usual limit on unanswered requests; below 1 while memory is short.
     """
 
     cluster_id: str
@@ -59,6 +60,7 @@ class NodeContext:
     is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""
     unsent: Unsent = field(default_factory=Unsent)
+    buffers_share: float = 1.0
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def caller(self, credentials: Credentials) -> Caller:

@@ -8,6 +8,7 @@ from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.platform.clock import Clock
 
+from holdfast_node.cache.memory_bound import MemoryBound
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.raft_group import Driver, RaftGroup
@@ -22,6 +23,8 @@ class ShardContext(Protocol):
     def node(self) -> int: ...
     @property
     def cluster_level(self) -> int: ...
+    @property
+    def memory_bound(self) -> MemoryBound: ...
     @property
     def clock(self) -> Clock: ...
     @property

@@ -37,12 +37,13 @@ from holdfast_node.cache.encoding.commands import ABORT, SEAL, UNSEAL, UnknownEn
 from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
+from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
-from holdfast_node.free_in_steps import free_in_steps
+from holdfast_node.free_in_steps import STEP_ITEMS, free_in_steps
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.raft_group import Driver, RaftGroup
 from holdfast_node.shard.errors import CircuitBreaker, stopped
@@ -129,6 +130,7 @@ class Shard:
         self.hot_reads, self.hot_writes = HotKeys(), HotKeys()
         self._span = entry.span()
         self._policy = policy
+        self.memory_bound = UNBOUNDED
         self._strict_ttl = strict_ttl
         self._marks_armed = False
         self._is_bound = False
@@ -169,7 +171,23 @@ class Shard:
 
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed; see `__init__`."""
+        self._policy = policy
+        if self.memory_bound != UNBOUNDED:
+            policy = self.memory_bound.applied_to(policy or self.state.policy)
         self._leader_tasks.want_policy(policy)
+
+    def want_memory_bound(self, bound: MemoryBound) -> None:
+        """The memory of the shard's nodes allows this much."""
+        if bound != self.memory_bound:
+            before, self.memory_bound = self.memory_bound, bound
+            self.want_policy(self._policy)
+            if before.is_paused:
+                self.request_turn()
+
+    def drop_state(self) -> None:
+        """Frees the state at once, to make room for the one that is installed in the same turn."""
+        while self.state.free(STEP_ITEMS):
+            pass
 
     def update_addresses(self) -> None:
         """Takes the present addresses of its replicas, by which errors name the leader."""
@@ -409,7 +427,7 @@ class Shard:
 
     def turn(self) -> None:
         self.hub.turn()
-        self._writes.turn(may_stamp=self._leader_tasks.turn())
+        self._writes.turn(may_stamp=self._leader_tasks.turn() and not self.memory_bound.is_paused)
 
     def close(self) -> None:
         why = stopped(self.group)

@@ -135,6 +135,12 @@ class WatchBudget:
         self.count = 0
         self.room = ReplayRoom(limits.NODE_REPLAY_BYTES_MAX)
 
+    def fit(self, watchers_share: float, bytes_share: float) -> None:
+        """Sets both limits to a share of the usual ones. Watchers that exist stay."""
+        self.limit = int(limits.WATCHERS_PER_NODE_MAX * watchers_share)
+        self.room.bytes_max = int(limits.NODE_REPLAY_BYTES_MAX * bytes_share)
+        self.room.wake()
+
 
 class SnapshotUnderWay:
     """A snapshot that is read page by page: the start of each page, and the revision at which it was read."""

@@ -297,6 +297,9 @@ class Writes:
             return
         results: list[list[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         index = outcome.index
+        bound = self._shard.memory_bound
+        if bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes:
+            results = [[bound.explained(result) for result in run] for run in results]
         for part, answers in zip(parts, results, strict=True):
             write = part.write
             write.entries_under_way -= 1

@@ -109,6 +109,7 @@ class NodeMessage(_message.Message):
     CLUSTER_METADATA_FIELD_NUMBER: _builtins.int
     ACCESS_POLL_FIELD_NUMBER: _builtins.int
     ACCESS_UPDATE_FIELD_NUMBER: _builtins.int
+    MEMORY_REPORT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def report(self) -> Global___Report: ...
     @_builtins.property
@@ -119,6 +120,8 @@ class NodeMessage(_message.Message):
     def access_poll(self) -> Global___AccessPoll: ...
     @_builtins.property
     def access_update(self) -> Global___AccessUpdate: ...
+    @_builtins.property
+    def memory_report(self) -> Global___MemoryReport: ...
     def __init__(
         self,
         *,
@@ -127,12 +130,13 @@ class NodeMessage(_message.Message):
         cluster_metadata: Global___ClusterMetadata | None = ...,
         access_poll: Global___AccessPoll | None = ...,
         access_update: Global___AccessUpdate | None = ...,
+        memory_report: Global___MemoryReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update", "memory_report"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -153,6 +157,7 @@ class Report(_message.Message):
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     STORED_LEVEL_FIELD_NUMBER: _builtins.int
     SPARE_CPU_PERCENT_FIELD_NUMBER: _builtins.int
+    MEMORY_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -170,6 +175,10 @@ class Report(_message.Message):
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     @_builtins.property
     def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopyReport]: ...
+    @_builtins.property
+    def memory(self) -> Global___MemoryReport:
+        """Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -182,16 +191,70 @@ class Report(_message.Message):
         program_level: _builtins.int = ...,
         stored_level: _builtins.int = ...,
         spare_cpu_percent: _builtins.int | None = ...,
+        memory: Global___MemoryReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "program_level", b"program_level", "replicas", b"replicas", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__spare_cpu_percent) -> _WhichOneofReturnType__spare_cpu_percent | None: ...
 
 Global___Report: _TypeAlias = Report  # noqa: Y015
+
+@_typing.final
+class MemoryReport(_message.Message):
+    """From every node to those with which it shares a shard, 1 to 20 times a second, if their programs know level 4."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    USED_BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    KEPT_BYTES_FIELD_NUMBER: _builtins.int
+    IS_FULL_FIELD_NUMBER: _builtins.int
+    CACHE_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    PAUSED_GROUPS_FIELD_NUMBER: _builtins.int
+    limit_bytes: _builtins.int
+    """The memory that the process may use, and uses."""
+    used_bytes: _builtins.int
+    keys_bytes: _builtins.int
+    """The estimated memory of its keys, and how much they may take."""
+    keys_bytes_max: _builtins.int
+    kept_bytes: _builtins.int
+    """The part of keys_bytes that cannot be evicted."""
+    is_full: _builtins.bool
+    """Its shards that never evict must not grow."""
+    cache_bytes_max: _builtins.int
+    """The memory that the keys of each evicting shard may take, and the history of each shard."""
+    history_bytes_max: _builtins.int
+    @_builtins.property
+    def paused_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Their leaders should propose no writes until this node has shortened its logs."""
+
+    def __init__(
+        self,
+        *,
+        limit_bytes: _builtins.int = ...,
+        used_bytes: _builtins.int = ...,
+        keys_bytes: _builtins.int = ...,
+        keys_bytes_max: _builtins.int = ...,
+        kept_bytes: _builtins.int = ...,
+        is_full: _builtins.bool = ...,
+        cache_bytes_max: _builtins.int = ...,
+        history_bytes_max: _builtins.int = ...,
+        paused_groups: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "used_bytes", b"used_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemoryReport: _TypeAlias = MemoryReport  # noqa: Y015
 
 @_typing.final
 class ReplicaReport(_message.Message):

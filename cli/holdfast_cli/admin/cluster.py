@@ -108,6 +108,9 @@ def status(options: Options) -> None:
     )  # fmt: skip
     if overview.placement is not None:
         note(placement_text(overview.placement, overview.replicas))
+    for node in overview.nodes:
+        if node.memory_full:
+            note(f"the memory of node {node.id} is full: its shards that never evict refuse to grow")
     if running:
         note(f"{count_text(len(running), 'plan')} running; `holdfast op list` shows them")
     if why:

@@ -16,6 +16,7 @@ from holdfast_cli.placement.messages import is_placed, node_state, scheduling_st
 from holdfast_cli.placement.overview import (
     Overview,
     fetch_overview,
+    memory_text,
     node_fields,
     replica_fields,
     unknown_replica_fields,
@@ -66,7 +67,8 @@ def list_nodes(options: Options) -> None:
     """Lists all nodes.
 
     STATE is up or down. SCHEDULING is whether the planner places replicas on the node: serving (yes),
-    cordoned, draining or expected to join (no).
+    cordoned, draining or expected to join (no). MEMORY is the share of its limit that the node uses;
+    full: shards that never evict refuse to grow.
     """
     nodes = ask_placement(options, lambda placement: placement.nodes())
     rows = [node_fields(node) for node in nodes]
@@ -79,10 +81,14 @@ def list_nodes(options: Options) -> None:
         "leaders": "LEADERS",
     }  # fmt: skip
     print_table(
-        [*columns.values(), "SIZE"],
+        [*columns.values(), "SIZE", "MEMORY"],
         [
-            [*(row[name] for name in columns), None if row["bytes"] is None else size_text(row["bytes"])]
-            for row in rows
+            [
+                *(row[name] for name in columns),
+                None if row["bytes"] is None else size_text(row["bytes"]),
+                memory_text(node),
+            ]
+            for node, row in zip(nodes, rows, strict=True)
         ],
     )
 

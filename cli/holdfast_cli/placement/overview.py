@@ -179,4 +179,13 @@ def node_fields(node: Node) -> dict[str, Any]:
         "bytes": node.bytes if known and not node.uncounted_shards else None,
         "busy_percent": node.busy_percent if reports else None,
         "heard_ms_ago": node.heard_ms_ago if reports else None,
+        **json_fields(node, "memory_used_bytes? memory_limit_bytes?"),
+        "memory_full": node.memory_full if node.memory_limit_bytes else None,
     }
+
+
+def memory_text(node: Node) -> str | None:
+    """How much of its memory the node uses. None: unknown."""
+    if not node.memory_limit_bytes:
+        return None
+    return f"{100 * node.memory_used_bytes // node.memory_limit_bytes}%" + ",full" * node.memory_full

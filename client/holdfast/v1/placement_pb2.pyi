@@ -177,6 +177,9 @@ class Node(_message.Message):
     PEER_PORT_FIELD_NUMBER: _builtins.int
     TLS_FIELD_NUMBER: _builtins.int
     INSECURE_FIELD_NUMBER: _builtins.int
+    MEMORY_LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_USED_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_FULL_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """gRPC address, HOST:PORT."""
@@ -223,6 +226,11 @@ class Node(_message.Message):
     """Anyone who reaches it from another machine can read and change everything: it accepts plaintext, or it asks
     for no client certificate while rights are off.
     """
+    memory_limit_bytes: _builtins.int
+    """The memory that its process may use, and uses. 0: not known."""
+    memory_used_bytes: _builtins.int
+    memory_full: _builtins.bool
+    """Its shards that never evict refuse to grow."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -251,10 +259,13 @@ class Node(_message.Message):
         peer_port: _builtins.int = ...,
         tls: _builtins.str = ...,
         insecure: _builtins.bool = ...,
+        memory_limit_bytes: _builtins.int = ...,
+        memory_used_bytes: _builtins.int = ...,
+        memory_full: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "peer_port", b"peer_port", "pid", b"pid", "replicas", b"replicas", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "peer_port", b"peer_port", "pid", b"pid", "replicas", b"replicas", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

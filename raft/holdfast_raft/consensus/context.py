@@ -111,6 +111,8 @@ class GroupContext(Protocol):
         post: as `send`, for a whole message.
         files: runs file work on a thread of its own.
         on_leadership: called with True when a replica starts to serve as leader, with False when it ends.
+        fits_twice: whether there is memory to build a group's next state beside its present one.
+        drop_state: frees a group's state. Another one is installed in the same turn.
     """
 
     me: int
@@ -123,6 +125,8 @@ class GroupContext(Protocol):
     files: RunJob
     log_limits: LogLimits
     on_leadership: Callable[[bool], None]
+    fits_twice: Callable[[int], bool]
+    drop_state: Callable[[int], None]
 
     @property
     def commits(self) -> Notices: ...

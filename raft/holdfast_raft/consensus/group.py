@@ -252,6 +252,10 @@ class Group:
         """Requests a snapshot, for example because this group's entries keep the oldest WAL segment."""
         self.snapshots.want()
 
+    def is_receiving(self) -> bool:
+        """Whether a leader's snapshot is on its way in."""
+        return self._replication.is_receiving()
+
     def own_snapshot(self) -> SnapshotInfo | None:
         """See `OwnSnapshots.latest`."""
         return self.snapshots.latest()

@@ -50,6 +50,8 @@ class LogLimits:
         append_entries: the most entries in one append.
         bulk_bytes: appends of this size and more take the bulk lane.
         copied_bytes: as trailing_bytes, while another node copies this group.
+        snapshot_rest: after each step a snapshot pauses this many times as long as the step took. Clients
+            wait for the loop and no client waits for a snapshot, so it gets a fifth of the loop's time.
     """
 
     snapshot_after_bytes: int = 64 * 1024 * 1024
@@ -57,6 +59,7 @@ class LogLimits:
     append_entries: int = APPEND_ENTRIES_MAX
     bulk_bytes: int = BULK_BYTES_MIN
     copied_bytes: int = 256 * 1024 * 1024
+    snapshot_rest: float = 4
 
 
 class GroupWal(Protocol):

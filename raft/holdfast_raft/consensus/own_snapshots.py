@@ -23,10 +23,6 @@ from holdfast_raft.wal.wal import Created
 
 logger = logging.getLogger(__name__)
 
-REST_FACTOR = 4
-"""After each step the snapshot pauses this many times as long as the step took. Clients wait for the loop and
-no client waits for a snapshot, so it gets a fifth of the loop's time.
-"""
 TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 2000, 4 << 20, 0.005
 """One step of freeing the log, and the seconds between two. It may have 200 000 entries."""
 
@@ -38,6 +34,7 @@ class OwnSnapshots:
         position: of the latest durable snapshot; the start of the log while there is none.
         is_wanted: one is to be taken in the next turn in which that is possible.
         is_unreadable: there is no readable snapshot, so one is taken even at the same position.
+        has_failed: the last one could not be written.
     """
 
     def __init__(self, group: GroupView, node: GroupContext) -> None:
@@ -45,7 +42,7 @@ class OwnSnapshots:
         self._node = node
         journal = group.journal
         self.position = LogPosition(journal.base_index, journal.term_at(journal.base_index) or 0)
-        self.is_wanted = False
+        self.is_wanted = self.has_failed = False
         self.is_unreadable = self.latest() is None
         self._taking: SnapshotCapture | None = None
         self._resting_until = float("-inf")
@@ -92,6 +89,7 @@ class OwnSnapshots:
         index = group.applied_index
         term = group.journal.term_at(index)
         if term is None or index < self.position.index + (not self.is_unreadable):
+            self._in_steps(self._trim_memory())  # the limits may have fallen since the last one
             return
         self._applied_bytes = 0
         writer = self._node.store.begin(group.id, index, term)
@@ -114,7 +112,7 @@ class OwnSnapshots:
         if self._taking is not taking or not taking.wants_turn:
             return
         ended = self._node.clock.monotonic()
-        rest = (ended - started) * REST_FACTOR
+        rest = (ended - started) * self._node.log_limits.snapshot_rest
         self._resting_until = ended + rest
         if rest:
             self._node.call_later(rest, lambda: self._node.mark(self._group))
@@ -126,6 +124,7 @@ class OwnSnapshots:
         if self._taking is not taking or group.stopped:
             return  # cancelled during its last sync: the file may exist, but the log does not start there
         self._taking = None
+        self.has_failed = error is not None
         if error is not None:
             logger.error("group %d: snapshot at %d could not be written: %s", group.id, taking.index, error)
             return

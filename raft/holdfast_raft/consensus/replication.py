@@ -9,6 +9,7 @@ How a follower takes entries: `Engine.take_append`. How a replica takes its own 
 from __future__ import annotations
 
 import logging
+from contextlib import closing
 from typing import NamedTuple
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
@@ -20,7 +21,7 @@ from holdfast_raft.consensus.progress import Phase, Progress
 from holdfast_raft.snapshots.disk_space import SnapshotAdmission
 from holdfast_raft.snapshots.files import SnapshotDamaged
 from holdfast_raft.snapshots.transfer import SnapshotReceiver, SnapshotSender
-from holdfast_raft.state_machine import CorruptImage
+from holdfast_raft.state_machine import Builder, CorruptImage
 from holdfast_raft.transport.messages import Append, RaftMessage, SnapshotChunk, SnapshotReply
 
 logger = logging.getLogger(__name__)
@@ -278,9 +279,8 @@ class Replication:
 
     def _start_receiving(self, leader: int, chunk: SnapshotChunk) -> SnapshotReceiver:
         group, node = self._group, self._node
-        self._receiving = SnapshotReceiver(
-            leader, chunk, node.store, group.id, group.machine.builder(), node.files
-        )
+        builder = group.machine.builder() if node.fits_twice(group.id) else None
+        self._receiving = SnapshotReceiver(leader, chunk, node.store, group.id, builder, node.files)
         return self._receiving
 
     def _received(
@@ -299,7 +299,10 @@ class Replication:
             return
         if not obsolete:
             self._snapshots.cancel()
-            group.machine.install(receiving.builder)
+            builder = receiving.builder or self._load_in_place(last.index)
+            if builder is None:
+                return
+            group.machine.install(builder)
             lsn = group.engine.install(last.index, last.snapshot_term)
             self._snapshots.installed(LogPosition(last.index, last.snapshot_term))
             group.snapshot_installed(last.index)
@@ -309,6 +312,27 @@ class Replication:
         for leader in {receiving.leader, group.leader or receiving.leader}:
             self._reply(leader, SnapshotReply(last.index, last.number, True, False), lsn)
         self._snapshots.remove_older(lsn)
+
+    def _load_in_place(self, index: int) -> Builder | None:
+        """Frees the state, and builds the next one from the received file. None: the replica has stopped.
+
+        It blocks the loop, so that nobody sees the replica without a state.
+        """
+        group, store = self._group, self._node.store
+        self._node.drop_state(group.id)
+        builder = group.machine.builder()
+        try:
+            info = store.latest(group.id)
+            if info is None or info.index != index:
+                raise CorruptImage("it is not the latest file")  # noqa: TRY301
+            with closing(store.open(info)) as reader:
+                for chunk in reader.chunks():
+                    builder.feed(chunk)
+            builder.finish()
+        except (CorruptImage, SnapshotDamaged, OSError) as error:
+            group.stop(f"the snapshot that it received at index {index} cannot be read: {error}")
+            return None
+        return builder
 
     def _abort_receiving(self) -> None:
         if self._receiving is not None:

@@ -106,12 +106,13 @@ class Driver:
         self.on_stall: Callable[[float], None] = lambda _seconds: None
         self.on_leadership: Callable[[bool], None] = lambda _leads: None
         self.on_data: Callable[[int, bytes], None] = lambda _node, _data: None
+        self.fits_twice: Callable[[int], bool] = lambda _group: True
+        self.drop_state: Callable[[int], None] = lambda _group: None
         self._wal = wal
         self._transport = transport
         self.is_connected = transport.is_connected
         self._runner = runner
         self._fatal = fatal
-        self._closed = False
         self._inbox: deque[tuple[int, PeerMessage]] = deque()
         self._events: deque[Callable[[], None]] = deque()
         self._outbox = Outbox(wal, transport)
@@ -124,8 +125,7 @@ class Driver:
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._requests = itertools.count(rng.getrandbits(48))
-        self._turn_soon = False
-        self._in_turn = False
+        self._turn_soon = self._in_turn = self._closed = False
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
         self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)

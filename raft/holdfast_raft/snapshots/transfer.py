@@ -140,7 +140,7 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Receives a leader's snapshot into a file and into a builder, beside the current state."""
+    """Receives a leader's snapshot into a file, and into a builder if there is memory for one."""
 
     def __init__(
         self,
@@ -148,7 +148,7 @@ class SnapshotReceiver:
         chunk: SnapshotChunk,
         store: SnapshotStore,
         group: int,
-        builder: Builder,
+        builder: Builder | None,
         files: RunJob,
     ) -> None:
         self.leader = leader
@@ -177,14 +177,16 @@ class SnapshotReceiver:
         """Adds the next chunk. Calls `written` when the chunk is no longer in memory. Raises CorruptImage."""
         if self._writing.failed is not None:
             raise CorruptImage(f"the snapshot could not be written: {self._writing.failed}")
-        self.builder.feed(chunk.data)
+        if self.builder is not None:
+            self.builder.feed(chunk.data)
         self._writing.add(chunk.data, written)
         self._expected += 1
 
     def finish(self, done: Callable[[BaseException | None], None]) -> None:
         """Checks the complete snapshot, then makes the file durable. Raises CorruptImage."""
         self.finishing = True
-        self.builder.finish()
+        if self.builder is not None:
+            self.builder.finish()
         self._writing.finish(done)
 
     def abort(self) -> None:

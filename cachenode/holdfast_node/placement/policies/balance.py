@@ -173,7 +173,9 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
 
 
 def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, taker: int) -> bool:
-    if not shard.may_be_planned or not cluster.may_take(taker, shard.size):
+    if not (
+        shard.may_be_planned and cluster.may_take(taker, shard.size) and cluster.stays_roomy(taker, shard)
+    ):
         return False
     swapped = [taker if node == donor else node for node in shard.replicas]
     nodes = cluster.content.nodes
@@ -304,7 +306,7 @@ def _movable(
     cluster: ProjectedCluster, held: Mapping[int, Share], served: Counter[int], start: int, end: int
 ) -> int:
     """The smallest shard that `start` leads and whose replica can move to `end`; 0: none."""
-    limit, nodes = skew_limit(cluster), cluster.content.nodes
+    limit = skew_limit(cluster)
     if start not in held or end not in held or cluster.loads.node(end).disk_full:
         return 0
     for shard in sorted(cluster.ordered(), key=lambda s: (s.size, s.row.group)):
@@ -315,11 +317,9 @@ def _movable(
         )
         if not stays_even:
             return 0
-        if shard.leader != start or end in shard.replicas or not shard.may_be_planned:
+        if shard.leader != start or end in shard.replicas:
             continue
-        swapped = [end if node == start else node for node in shard.replicas]
-        better = crowding(nodes, swapped) <= crowding(nodes, shard.replicas)
-        if better and cluster.may_take(end, size) and not _overloads(cluster, served, shard, end):
+        if _may_swap(cluster, shard, start, end) and not _overloads(cluster, served, shard, end):
             return shard.row.group
     return 0
 

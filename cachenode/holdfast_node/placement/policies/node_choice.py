@@ -91,6 +91,8 @@ def new_namespace(
     held = cluster.held()
     takers = [node for node in cluster.participants() if not loads.node(node.id).disk_full]
     count = replicas_wanted(namespace, 0, len(takers))
+    roomy = [node for node in takers if not loads.node(node.id).memory.is_full]
+    takers = roomy if len(roomy) >= count else takers  # an empty replica takes no memory yet
     parts: list[Part] = []
     for start, end in itertools.pairwise((b"", *cuts, b"")):
         chosen = filled_up(content.nodes, (), takers, count, held)
@@ -153,7 +155,7 @@ def _better(
         others = [node for node in present if node != shard.leader]
         worst = min(others, key=lambda n: (_without(nodes, present, n), -held[n], n))
         return tuple(node for node in present if node != worst), _count_why(shard, count)
-    free = [node.id for node in takers if node.id not in present]
+    free = [node.id for node in takers if node.id not in present and cluster.stays_roomy(node.id, shard)]
     choices = [
         (crowding(nodes, swapped), held[new], new, old)
         for old in present

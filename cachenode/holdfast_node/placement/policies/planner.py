@@ -13,7 +13,14 @@ from typing import NamedTuple
 
 from holdfast_node.placement.cluster import Policy
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.policies import balance, load_splits, node_choice, replacement, split_and_merge
+from holdfast_node.placement.policies import (
+    balance,
+    load_splits,
+    memory_relief,
+    node_choice,
+    replacement,
+    split_and_merge,
+)
 from holdfast_node.placement.policies.projection import ProjectedCluster, Proposal
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, Memory
 
@@ -25,7 +32,10 @@ _POLICIES: tuple[tuple[Policy, tuple[Callable[[ProjectedCluster], None], ...]], 
     (Policy.SPLIT_BY_SIZE, (split_and_merge.split_by_size,)),
     (Policy.SPLIT_BY_LOAD, (load_splits.follow_trials, load_splits.split_by_load)),
     (Policy.MERGE, (split_and_merge.merge,)),
-    (Policy.BALANCE, (node_choice.spread, balance.balance_bytes, balance.balance_leaders)),
+    (
+        Policy.BALANCE,
+        (memory_relief.relieve, node_choice.spread, balance.balance_bytes, balance.balance_leaders),
+    ),
 )
 
 

@@ -7,15 +7,17 @@ Invariants:
 - Open plans and proposals together stay within plans_max. A plan for the placement group does not count,
   because all others depend on it.
 - A node gets another copy only while its incoming copies would take no more than a second at the configured
-  rate.
+  rate, and only if it has the memory.
 What is a useful change: the policies' modules.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from holdfast_node.limits import KEPT_SHARE, KEY_MEMORY_BYTES
 from holdfast_node.placement.cluster import Node, Policy, ShardRow
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
@@ -23,6 +25,8 @@ from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, L
 
 SHARD_BYTES = 64 * 1024
 """Added to the bytes of each shard, so that empty shards are distributed too."""
+ROOMY = 0.7
+"""Of a node's memory for keys. A move that is not necessary does not fill a node beyond it."""
 
 
 class Proposal(NamedTuple):
@@ -64,6 +68,11 @@ class ProjectedShard(NamedTuple):
         return SHARD_BYTES + (self.load.bytes if self.load is not None else 0)
 
     @property
+    def memory_bytes(self) -> int:
+        """An estimate of the memory that each of its replicas takes."""
+        return self.load.bytes + self.load.keys * KEY_MEMORY_BYTES if self.load is not None else 0
+
+    @property
     def ops_per_s(self) -> int:
         return self.load.ops_per_s if self.load is not None else 0
 
@@ -102,6 +111,7 @@ class ProjectedCluster:
         self.idle: list[str] = []
         self.slots = content.planning.plans_max - len(content.plans)
         self.incoming: dict[int, list[int]] = {}
+        self._coming_memory: Counter[int] = Counter()  # of the incoming copies, by node
         self.shards: dict[int, ProjectedShard] = {}
         taken = {source.group for plan in content.plans.values() for source in plan.sources}
         settling = {target.group for plan in content.plans.values() for target in plan.targets}
@@ -122,6 +132,7 @@ class ProjectedCluster:
 
     def _moved(self, group: int, replicas: tuple[int, ...]) -> None:
         shard = self._shard(group)
+        self._coming_memory.update(dict.fromkeys(set(replicas) - set(shard.replicas), shard.memory_bytes))
         leader = shard.leader if shard.leader in replicas else replicas[0]
         self._put(shard._replace(replicas=replicas, leader=leader))
 
@@ -214,7 +225,19 @@ class ProjectedCluster:
         able = [node for node in self.participants() if not self.loads.node(node.id).disk_full]
         if shard.row.is_placement:
             return able
-        return [node for node in able if self.may_take(node.id, shard.size)]
+        return [node for node in able if self.may_take(node.id, shard.size) and self.fits(node.id, shard)]
+
+    def fits(self, node: int, shard: ProjectedShard) -> bool:
+        """Whether the node has memory for a replica of the shard, if its caches make room."""
+        memory = self.loads.node(node).memory
+        wanted = memory.kept_bytes + self._coming_memory[node] + shard.memory_bytes
+        return not memory.limit_bytes or wanted <= KEPT_SHARE * memory.keys_bytes_max
+
+    def stays_roomy(self, node: int, shard: ProjectedShard) -> bool:
+        """Whether the node has memory for a replica of the shard, and plenty besides."""
+        memory = self.loads.node(node).memory
+        wanted = memory.keys_bytes + self._coming_memory[node] + shard.memory_bytes
+        return not memory.limit_bytes or wanted <= ROOMY * memory.keys_bytes_max
 
     def may_take(self, node: int, size: int) -> bool:
         """Whether the node can copy `size` more bytes now."""

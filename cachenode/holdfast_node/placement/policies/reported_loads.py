@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from holdfast_node.node_messages import MemoryReport
+
 Key = bytes
 
 HOT_OPS_PER_S = 500
@@ -26,6 +28,7 @@ class NodeLoad(NamedTuple):
         busy_percent: load of its event loop.
         bytes: of its replicas.
         spare_cpu_percent: how much more of a core it could get; None: it does not report that.
+        memory: its limit is 0 if it does not report that.
     """
 
     heard_ms_ago: int = 0
@@ -34,6 +37,7 @@ class NodeLoad(NamedTuple):
     bytes: int = 0
     disk_full: bool = False
     spare_cpu_percent: int | None = None
+    memory: MemoryReport = MemoryReport()
 
     @property
     def is_up(self) -> bool:

@@ -16,6 +16,11 @@ from holdfast_node.config import SHARDS_MAX
 from holdfast_node.placement.cluster import Policy, ids
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 
+SHARDS_IN_MEMORY = 8
+"""A shard that never evicts is split at this part of a node's memory, so that it can still move."""
+RESERVE_SHARE = 0.2
+"""Of a node's memory: what splits may use besides its memory for keys."""
+
 
 def split_by_size(cluster: ProjectedCluster) -> None:
     """Splits shards above their size limit in the middle, the largest first."""
@@ -44,6 +49,8 @@ def split_by_size(cluster: ProjectedCluster) -> None:
                 f"shard {group} has {load.bytes} bytes and cannot be split: its keys belong to one unit",
             )
             continue
+        if lacks_memory(cluster, policy, shard):
+            continue
         if cluster.is_full(policy) or no_room(cluster, policy):
             return
         why = f"{load.bytes} bytes, above {size_limit(cluster, shard)}"
@@ -58,7 +65,33 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     """
     namespace = cluster.content.namespaces[shard.row.namespace]
     limit = cluster.planning.split_bytes
-    return limit if namespace.eviction.evicts else min(limit, namespace.budget_bytes * 3 // 4)
+    if namespace.eviction.evicts:
+        return limit
+    return min(limit, namespace.budget_bytes * 3 // 4, *_memory_sizes(cluster, shard))
+
+
+def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]:
+    """The size of a shard that suits each of its nodes, if that is known."""
+    limits = (cluster.loads.node(node).memory.limit_bytes for node in shard.replicas)
+    return [limit // SHARDS_IN_MEMORY for limit in limits if limit]
+
+
+def lacks_memory(cluster: ProjectedCluster, policy: Policy, shard: ProjectedShard) -> bool:
+    """Whether a node of the shard has no memory for its split. Explains it if so.
+
+    Until a source is removed it keeps the values that its targets replace, and a restart loads both.
+    """
+    sources = {source.group for plan in cluster.content.plans.values() for source in plan.sources}
+    targets = {target.group for plan in cluster.content.plans.values() for target in plan.targets}
+    sources.update(group for each in cluster.proposals if each.shape for group in each.shape.sources)
+    twice = [shard, *(cluster.shards[group] for group in sources | targets if group in cluster.shards)]
+    for node in shard.replicas:
+        memory = cluster.loads.node(node).memory
+        room = max(0, memory.keys_bytes_max - memory.keys_bytes) + RESERVE_SHARE * memory.limit_bytes
+        if memory.limit_bytes and sum(each.memory_bytes for each in twice if node in each.replicas) > room:
+            cluster.explain_idle(policy, f"node {node} has no memory to split shard {shard.row.group} now")
+            return True
+    return False
 
 
 def usable_cut(cluster: ProjectedCluster, shard: ProjectedShard, key: bytes) -> bytes:
@@ -122,10 +155,11 @@ def merge(cluster: ProjectedCluster) -> None:
 
 
 def _are_small(cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard) -> bool:
+    limit = min([cluster.planning.merge_bytes, *(size // 2 for size in _memory_sizes(cluster, left))])
     return (
         left.load is not None
         and right.load is not None
-        and left.load.bytes + right.load.bytes < cluster.planning.merge_bytes
+        and left.load.bytes + right.load.bytes < limit
         and left.load.ops_per_s + right.load.ops_per_s <= COLD_OPS_PER_S
     )
 
@@ -167,7 +201,7 @@ def _mover_and_stayer(
 ) -> tuple[ProjectedShard, ProjectedShard] | None:
     """(moves, stays): prefers to move the smaller one, if the nodes of the other can take it."""
     for mover, stayer in sorted(((left, right), (right, left)), key=lambda pair: pair[0].size):
-        takers = {node.id for node in cluster.takers(mover)}
+        takers = {node.id for node in cluster.takers(mover) if cluster.stays_roomy(node.id, mover)}
         if set(stayer.replicas) - set(mover.replicas) <= takers:
             return mover, stayer
     return None

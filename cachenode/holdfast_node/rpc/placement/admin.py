@@ -362,6 +362,9 @@ def node_message(leading: Leading, number: int) -> pb.Node:
         leaders=sum(loads[group].leader == number for group in held if group in loads) if load.is_up else 0,
         bytes=load.bytes,
         busy_percent=load.busy_percent,
+        memory_limit_bytes=load.memory.limit_bytes,
+        memory_used_bytes=load.memory.used_bytes,
+        memory_full=load.memory.is_full,
         heard_ms_ago=max(load.heard_ms_ago, 1) if number in leading.controller.last_reports else 0,
         uncounted_shards=sum(group not in loads for group in held),
     )

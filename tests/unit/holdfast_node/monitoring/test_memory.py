@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import mmap
 import subprocess
 import sys
 
 import pytest
-from holdfast_node.monitoring.memory import EXIT_OUT_OF_MEMORY, nearest_limit
+from holdfast_node.monitoring.memory import EXIT_OUT_OF_MEMORY, nearest_limit, own_limit
 
 from tests.unit.holdfast_node.monitoring.test_spare_cpu import write
 
@@ -99,3 +100,23 @@ except MemoryError:
     pass
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("used_mib", "nodes", "setting_mib", "expected_mib"),
+    [(400, 3, 0, 2000), (1100, 1, 0, 1300), (1400, 3, 0, 600), (400, 1, 500, 500), (2300, 1, 0, 256)],
+)
+def test_a_node_may_use_what_it_has_and_its_share_of_what_is_free(
+    tmp_path, used_mib, nodes, setting_mib, expected_mib
+):
+    """It has 400 MiB in a control group of 2000. Other processes cannot press its limit to nothing."""
+    files = {
+        "proc/self/cgroup": "0::/unit",
+        "proc/self/statm": f"0 {(400 << 20) // mmap.PAGESIZE} 0",
+        "proc/self/status": f"VmRSS: {400 << 10} kB",
+        f"{V2}/unit/memory.stat": f"anon {used_mib << 20}",
+        f"{V2}/unit/memory.max": 2000 << 20,
+    }
+    write(tmp_path, files)
+
+    assert own_limit(tmp_path, setting_mib << 20, nodes) == (400 << 20, expected_mib << 20)

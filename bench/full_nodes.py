@@ -1,0 +1,202 @@
+"""Offers three nodes far more than their memory holds: `python -m bench.full_nodes`.
+
+Writers fill an evicting and a non-evicting namespace while a reader runs. Halfway one node is killed, and
+started again after another tenth. At the end every acknowledged key of the non-evicting namespace is read
+back, and the largest values are deleted. The exit status is 1 if a node ends by itself or passes
+its cap, a read fails, a key is lost, or the deletes make no room.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import resource
+import subprocess
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import holdfast
+import uvloop
+from holdfast.errors import HoldfastError, SomeFailedError
+from holdfast_node.limits import MIB
+
+from bench import processes
+from tests.integration.process_cluster import NodeProcess, ProcessCluster
+
+WRITERS = 4
+"""For each namespace."""
+BATCH_KEYS = 2000
+TIMEOUT_S = 30.0
+RLIMITS = {"data": resource.RLIMIT_DATA, "as": resource.RLIMIT_AS}
+
+
+def value_of(key: str) -> bytes:
+    """A key names the size of its value, and the value repeats the key."""
+    size = int(key.partition("/")[0])
+    return (key.encode() * (size // len(key) + 1))[:size]
+
+
+class Run:
+    """The cluster, and what its clients have seen."""
+
+    def __init__(self, cluster: ProcessCluster, options: argparse.Namespace) -> None:
+        self.cluster = cluster
+        self.options = options
+        self.offered_bytes = 0
+        self.outcomes: Counter[str] = Counter()
+        self.kept: list[str] = []
+        self.peaks = dict.fromkeys(cluster.nodes, 0)
+        self.slowest_read_s = 0.0
+        self._numbers = itertools.count()
+
+    def start(self, node: NodeProcess, *, init: bool = False) -> None:
+        """Starts a node under its cap."""
+        cap, how = self.options.mib[node.number - 1] * MIB, self.options.cap
+        if init and how == "setting":
+            node.config.write_text(f"memory_limit_bytes = {cap}\n{node.config.read_text()}")
+        node.start(init=init)
+        if how in RLIMITS:
+            resource.prlimit(node.pid, RLIMITS[how], (cap, cap))
+        elif how != "setting":
+            group = Path(how) / f"node-{node.number}"
+            group.mkdir(exist_ok=True)
+            limit = group / "memory.max"
+            (limit if limit.exists() else group / "memory.limit_in_bytes").write_text(str(cap))
+            (group / "cgroup.procs").write_text(str(node.pid))
+
+    def note_peak(self, node: NodeProcess) -> None:
+        assert node.is_running(), f"node {node.number} ended by itself:\n{node.log()}"
+        self.peaks[node.number] = max(self.peaks[node.number], processes.peak_rss_bytes(node.pid))
+
+    async def offered(self, share: float) -> None:
+        while self.offered_bytes < share * self.options.gib * 1024 * MIB:  # noqa: ASYNC110 - a plain count
+            await asyncio.sleep(0.1)
+
+    async def put(self, client: holdfast.Client, keys: list[str]) -> list[str]:
+        """Returns the keys that were acknowledged."""
+        try:
+            outcomes = list(await client.put_many({key: value_of(key) for key in keys}, timeout_s=TIMEOUT_S))
+        except SomeFailedError as problem:
+            outcomes = list(problem.outcomes)
+        names = [each.reason.name if isinstance(each, HoldfastError) else "written" for each in outcomes]
+        self.outcomes.update(f"{client.namespace} {name}" for name in names)
+        return [key for key, name in zip(keys, names, strict=True) if name == "written"]
+
+    async def write(self, client: holdfast.Client) -> None:
+        for size in itertools.cycle(self.options.sizes):
+            count = max(1, min(BATCH_KEYS, 2 * MIB // size))
+            self.offered_bytes += count * size
+            written = await self.put(client, [f"{size}/{next(self._numbers)}" for _ in range(count)])
+            if client.namespace == "kept":
+                self.kept += written
+
+    async def read(self, client: holdfast.Client) -> None:
+        while True:
+            await asyncio.sleep(0.1)
+            for key in self.kept[-1:]:
+                began = time.monotonic()
+                try:
+                    found = await client.get(key, timeout_s=TIMEOUT_S)
+                    assert found.value == value_of(key), f"{key} is lost"
+                    self.outcomes["read"] += 1
+                except HoldfastError as problem:
+                    self.outcomes[f"read {problem.reason.name}"] += 1
+                self.slowest_read_s = max(self.slowest_read_s, time.monotonic() - began)
+
+    async def restart(self, node: NodeProcess) -> None:
+        """The node misses so much that it needs snapshots."""
+        await self.offered(0.5)
+        self.note_peak(node)
+        node.kill()
+        await self.offered(0.6)
+        self.start(node)
+        await self.offered(1)
+        await asyncio.to_thread(self.cluster.wait_ready)
+
+    async def check(self, client: holdfast.Client) -> None:
+        step = max(1, min(BATCH_KEYS, 16 * MIB // max(self.options.sizes)))
+        for at in range(0, len(self.kept), step):
+            keys = self.kept[at : at + step]
+            for key, found in zip(keys, await client.get_many(keys, timeout_s=TIMEOUT_S), strict=True):
+                assert found.value == value_of(key), f"{key} is lost"
+        print(f"all {len(self.kept)} acknowledged keys are there")
+        await client.delete_range(prefix=f"{max(self.options.sizes)}/", timeout_s=10 * TIMEOUT_S)
+        end = time.monotonic() + TIMEOUT_S
+        while not await self.put(client, [f"{max(self.options.sizes)}/again"]):
+            assert time.monotonic() < end, "deletes made no room"
+            await asyncio.sleep(0.1)
+
+    async def measure(self) -> None:
+        async with (
+            holdfast.connect(self.cluster.endpoints, namespace="cache") as cache,
+            holdfast.connect(self.cluster.endpoints, namespace="kept") as kept,
+        ):
+            async with asyncio.TaskGroup() as group:
+                work = [self.read(kept), *map(self.write, [cache, kept] * WRITERS)]
+                tasks = [group.create_task(each) for each in work]
+                await self.restart(self.cluster.nodes[3])
+                for task in tasks:
+                    task.cancel()
+            await self.check(kept)
+
+
+def run(folder: Path, options: argparse.Namespace) -> bool:
+    cluster = ProcessCluster(folder)
+    this, began = Run(cluster, options), time.monotonic()
+    try:
+        for node in cluster.nodes.values():
+            this.start(node, init=True)
+        cluster.wait_ready()
+        create = [
+            sys.executable,
+            "-m",
+            "holdfast_cli",
+            "namespace",
+            "create",
+            "--endpoints",
+            cluster.endpoints,
+        ]
+        subprocess.run([*create, "cache", "--hashed", "--budget", options.budget], check=True)
+        subprocess.run([*create, "kept", "--hashed", "--noevict"], check=True)
+        uvloop.run(this.measure())
+    finally:
+        print(f"{this.offered_bytes // MIB} MiB offered in {time.monotonic() - began:.0f} s")
+        print(*(f"{name}: {count}" for name, count in sorted(this.outcomes.items())), sep="\n")
+        print(f"slowest read: {this.slowest_read_s:.1f} s")
+        try:
+            for node in cluster.nodes.values():
+                this.note_peak(node)
+                peak, shards = this.peaks[node.number] // MIB, len(node.replicas())
+                print(
+                    f"node {node.number}: peak {peak} of {options.mib[node.number - 1]} MiB, {shards} shards"
+                )
+        finally:
+            cluster.close()
+            if options.cap not in ("setting", *RLIMITS):
+                for number in cluster.nodes:
+                    (Path(options.cap) / f"node-{number}").rmdir()
+    has_read = not any(name.startswith("read ") for name in this.outcomes)
+    return has_read and all(peak <= options.mib[number - 1] * MIB for number, peak in this.peaks.items())
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m bench.full_nodes", description=__doc__)
+    parser.add_argument("--gib", type=float, default=10, help="how much is offered")
+    parser.add_argument("--mib", type=int, nargs=3, default=[1024] * 3, help="the cap of each node")
+    parser.add_argument(
+        "--cap", default="data", help="data or as (rlimits), setting, or the folder of a control group"
+    )
+    parser.add_argument(
+        "--sizes", type=int, nargs="+", default=[100, 1024, 100 * 1024, MIB], help="of values, in turns"
+    )
+    parser.add_argument("--budget", default="1GiB", help="of the evicting namespace")
+    with TemporaryDirectory() as folder:
+        return int(not run(Path(folder), parser.parse_args()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

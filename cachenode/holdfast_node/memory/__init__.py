@@ -1,0 +1,1 @@
+"""Keeps a node below its memory limit. monitoring/memory.py finds the limit."""

@@ -1,0 +1,106 @@
+"""Divides the memory of a node between keys, histories and logs, and then between its replicas.
+
+The memory of keys is estimated from their number and size. Unlike the memory of the process, the estimate
+falls as soon as keys are deleted. What the process really uses only corrects the result (`Ceiling`).
+
+Pure. keeper.py measures and acts. The rules in users' words: docs/operations/memory.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from holdfast_node.limits import KEPT_SHARE, MIB
+
+PROGRAM_BYTES: Final = 96 * MIB
+"""The interpreter, the libraries and the stacks of threads."""
+HIGH_SHARE: Final = 0.85
+"""Of the limit. What the process uses beyond it is taken from the memory for keys."""
+RESUME_SHARE: Final = 0.98
+"""A full node stays full down to this share of the level at which it became full."""
+BUFFER_SHARE: Final = 1 / 16
+"""Of the limit: for all histories, and again for all logs."""
+COPIES_BYTES_MAX: Final = 512 * MIB
+"""Two shards of the size at which they are split."""
+
+
+class Footprint(NamedTuple):
+    """The estimated memory of one replica's keys, and whether its namespace evicts."""
+
+    size_bytes: int
+    evicts: bool
+
+
+def capacity(limit_bytes: int) -> int:
+    """The memory for keys. The rest is for logs, histories, requests, snapshots and the allocator's gaps."""
+    rest = min((limit_bytes + PROGRAM_BYTES) // 2, 768 * MIB + limit_bytes // 5)
+    return max(limit_bytes - rest, limit_bytes // 8)
+
+
+class Ceiling:
+    """The memory for keys: the capacity, or less while the process is near its limit.
+
+    Only a new peak lowers it further. An allocator keeps the pages of deleted keys, so a use that merely
+    stays high must neither empty the caches nor keep writes out of the room that deletes have made.
+    """
+
+    def __init__(self) -> None:
+        self._peak_bytes = 0  # above the high mark; 0: the use is below it
+        self._keys_bytes = 0  # when the use passed the mark
+
+    def update(self, limit_bytes: int, used_bytes: int, keys_bytes: int) -> int:
+        """Takes a measurement and returns the ceiling."""
+        most, excess = capacity(limit_bytes), used_bytes - int(HIGH_SHARE * limit_bytes)
+        if excess <= 0:
+            self._peak_bytes = 0
+        elif not self._peak_bytes:
+            self._peak_bytes, self._keys_bytes = excess, keys_bytes
+        else:
+            self._peak_bytes = max(self._peak_bytes, excess)
+        fits = self._keys_bytes - self._peak_bytes if self._peak_bytes else keys_bytes - excess
+        return max(most // 4, min(most, fits))
+
+
+def kept_bytes(replicas: Sequence[Footprint]) -> int:
+    """The memory of keys that are never evicted."""
+    return sum(replica.size_bytes for replica in replicas if not replica.evicts)
+
+
+def is_full(ceiling_bytes: int, replicas: Sequence[Footprint], *, was_full: bool) -> bool:
+    """Whether the replicas that never evict must stop growing."""
+    return kept_bytes(replicas) >= ceiling_bytes * KEPT_SHARE * (RESUME_SHARE if was_full else 1)
+
+
+def cache_bytes_max(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
+    """The most that one evicting replica may take. Together they get what the others leave.
+
+    Of that, some stays free: CLOCK rewrites every record that it passes, while a snapshot or the source of a
+    split keeps the old one. The memory outside the ceiling has room for a quarter of it in such copies.
+    """
+    left = max(ceiling_bytes - kept_bytes(replicas), int(ceiling_bytes * (1 - KEPT_SHARE)))
+    copies = min(COPIES_BYTES_MAX, max(0, left - ceiling_bytes // 4) // 2)
+    return fair_bound(left - copies, [replica.size_bytes for replica in replicas if replica.evicts])
+
+
+def fair_bound(total: int, sizes: Sequence[int]) -> int:
+    """The bound for each size with which they add up to `total`, if the largest ones grow or shrink to it."""
+    waiting = len(sizes)
+    for size in sorted(sizes)[:-1]:
+        if size * waiting > total:
+            break
+        total -= size
+        waiting -= 1
+    return max(1, total // max(1, waiting))
+
+
+def long_logs(budget_bytes: int, logs: Mapping[int, int]) -> tuple[list[int], list[int]]:
+    """The groups that should take a snapshot, and those whose writes must wait for it. logs: by group."""
+    total = sum(logs.values())
+    if total <= budget_bytes:
+        return [], []
+    longest = max(logs, key=logs.__getitem__)
+    if total <= 2 * budget_bytes:
+        return [longest], []
+    long = [group for group, size in logs.items() if size * len(logs) > budget_bytes]
+    return long, long

@@ -1,0 +1,228 @@
+"""Keeps this node, and the nodes that follow its shards, below their memory limits.
+
+Up to twenty times a second it measures the process, divides its memory (division.py) and tells the result to
+the nodes with which it shares a shard. Then it gives each shard here the tightest bound of the shard's nodes,
+which the leader proposes as its policy. So a follower, which cannot refuse an entry, is protected too.
+
+Invariants:
+- Nothing here needs the placement group, and nothing changes a state except through an entry.
+- A node that is down still bounds its shards by its last limit, because it has to hold them when it returns.
+  It never makes writes wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from holdfast_raft.consensus.log import LogLimits
+
+from holdfast_node import heap_trim, limits
+from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
+from holdfast_node.cache.state import State
+from holdfast_node.memory import division
+from holdfast_node.memory.division import BUFFER_SHARE, HIGH_SHARE, Footprint
+from holdfast_node.monitoring import memory
+from holdfast_node.node.learner import LearnerStateMachine
+from holdfast_node.node.node import NodeCore
+from holdfast_node.node_messages import MemoryReport
+from holdfast_node.shard.shard import Shard
+
+log = logging.getLogger(__name__)
+
+GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
+"""More than a node can take in. Between two checks it must not fill the memory for logs."""
+CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
+SILENT_S: Final = 3.0
+"""A node that has not reported for this long counts as down."""
+TRIM_EVERY_S: Final = 1.0
+ENTRY_MEMORY_BYTES: Final = 160
+"""Of an entry in a log, besides its data."""
+SMALL_SHARDS_SHARE: Final = 1 / 64
+"""Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
+TOLERANCE: Final = 0.03
+"""A bound is not changed by less than this, because each change takes an entry."""
+_LOG_LIMITS: Final = LogLimits()
+
+
+class MemoryKeeper:
+    """See the module docstring."""
+
+    def __init__(
+        self,
+        core: NodeCore,
+        measure: Callable[[], memory.Use | None],
+        understands: Callable[[int], bool],
+        fit_buffers: Callable[[int], None],
+    ) -> None:
+        """Connects itself to the core and its driver.
+
+        Args:
+            core: the node.
+            measure: returns the use and the limit of this process; None: they are unknown.
+            understands: whether a node's program knows reports of memory.
+            fit_buffers: is given the free memory, by which it limits requests, responses and watches.
+        """
+        self._core = core
+        self._driver = core.driver
+        self._measure = measure
+        self._understands = understands
+        self._fit_buffers = fit_buffers
+        self._ceiling = division.Ceiling()
+        self._heard: dict[int, tuple[float, MemoryReport]] = {}
+        self._full: set[int] = set()
+        core.receive_memory = self._receive
+        self._driver.fits_twice = self._fits_twice
+        self._driver.drop_state = lambda group: core.local_replicas.shards[group].drop_state()
+
+    async def run(self) -> None:
+        """Checks until it is cancelled."""
+        trimmed_at = 0.0
+        while True:
+            reports = self.check()
+            own, now = self._core.agent.memory, self._driver.clock.monotonic()
+            if own.used_bytes > HIGH_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
+                trimmed_at = now
+                heap_trim.trim_soon()
+            least = min((report.limit_bytes for report in reports.values()), default=float("inf"))
+            await asyncio.sleep(max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S)))
+
+    def check(self) -> dict[int, MemoryReport]:
+        """Does one round. Returns the state of each node that bounds a shard here."""
+        core = self._core
+        shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
+        by_node: dict[int, list[Footprint]] = defaultdict(list)
+        for shard in shards:
+            footprint = Footprint(shard.state.memory_bytes, shard.state.policy.eviction.evicts)
+            for node in shard.group.members:
+                by_node[node].append(footprint)
+        reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
+        if use := self._measure():
+            own = reports[core.node] = self._of_this_node(use, shards, by_node[core.node])
+            self._publish(own, [node for node in by_node if node != core.node])
+            self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
+        self._full = {node for node, report in reports.items() if report.is_full}
+        for shard in shards:
+            members = {node: reports[node] for node in shard.group.members if node in reports}
+            shard.want_memory_bound(_bound(shard, members, len(shards)) if members else UNBOUNDED)
+        return reports
+
+    # ---- this node -------------------------------------------------------------------------------------
+
+    def _of_this_node(
+        self, use: memory.Use, shards: Sequence[Shard], replicas: Sequence[Footprint]
+    ) -> MemoryReport:
+        copies = [copy.machine for copy in self._core.local_replicas.copies.values()]
+        states = [machine.state for machine in copies if isinstance(machine, LearnerStateMachine)]
+        replicas = [*replicas, *(Footprint(s.memory_bytes, False) for s in states if isinstance(s, State))]
+        keys_bytes = sum(replica.size_bytes for replica in replicas)
+        ceiling = self._ceiling.update(use.limit_bytes, use.used_bytes, keys_bytes)
+        is_high = use.used_bytes > HIGH_SHARE * use.limit_bytes
+        buffer_bytes = int(use.limit_bytes * BUFFER_SHARE) // (2 if is_high else 1)
+        return MemoryReport(
+            limit_bytes=use.limit_bytes,
+            used_bytes=use.used_bytes,
+            keys_bytes=keys_bytes,
+            keys_bytes_max=ceiling,
+            kept_bytes=division.kept_bytes(replicas),
+            is_full=division.is_full(ceiling, replicas, was_full=self._core.node in self._full),
+            cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
+            history_bytes_max=division.fair_bound(buffer_bytes, [s.state.history_bytes for s in shards]),
+            paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
+        )
+
+    def _shorten_logs(self, budget_bytes: int, *, hurries: bool) -> tuple[int, ...]:
+        """Asks for snapshots if the logs are too long. Returns the groups whose writes must wait for them.
+
+        hurries: snapshots take no rest, because they and the sources of splits keep old values.
+        """
+        driver, groups = self._driver, self._driver.groups
+        logs = {
+            number: group.journal.held_bytes + ENTRY_MEMORY_BYTES * len(group.journal)
+            for number, group in groups.items()
+        }
+        if sum(logs.values()) > budget_bytes:  # no snapshot shortens the others
+            shards = self._core.local_replicas.shards
+            logs = {n: logs[n] for n in shards if groups[n].has_quorum() and shards[n].state.sealed is None}
+        long, paused = division.long_logs(budget_bytes, logs)
+        driver.log_limits = replace(
+            _LOG_LIMITS,
+            snapshot_after_bytes=min(_LOG_LIMITS.snapshot_after_bytes, budget_bytes),
+            trailing_bytes=min(_LOG_LIMITS.trailing_bytes, budget_bytes // 2 // max(1, len(groups))),
+            copied_bytes=min(_LOG_LIMITS.copied_bytes, budget_bytes // 2),
+            snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
+        )
+        if driver.disk_is_full():  # it takes no entries, and the other replicas go on without it
+            return ()
+        for number in long:
+            groups[number].want_snapshot()
+        return tuple(number for number in paused if not groups[number].snapshots.has_failed)
+
+    def _fits_twice(self, group: int) -> bool:
+        """Whether the replica's state and those that are being replaced fit beside their successors."""
+        own, shards = self._core.agent.memory, self._core.local_replicas.shards
+        if group not in shards or not own.limit_bytes:
+            return True
+        replaced = [shards[n] for n in shards if n == group or self._driver.groups[n].is_receiving()]
+        room = max(own.limit_bytes * BUFFER_SHARE, (own.keys_bytes_max - own.keys_bytes) / 2)
+        return sum(shard.state.memory_bytes for shard in replaced) <= room
+
+    def _publish(self, report: MemoryReport, peers: Sequence[int]) -> None:
+        agent = self._core.agent
+        if report.is_full and not agent.memory.is_full:
+            log.warning("node.memory_full: %s", report.shortage(self._core.node))
+        elif agent.memory.is_full and not report.is_full:
+            log.info("node.memory_free: the node has room for more keys again")
+        agent.memory = report
+        for node in filter(self._understands, peers):
+            self._core.send(node, report)
+
+    # ---- other nodes -----------------------------------------------------------------------------------
+
+    def _receive(self, node: int, report: MemoryReport) -> None:
+        self._heard[node] = self._driver.clock.monotonic(), report
+
+    def _of_peer(self, node: int, shared: Sequence[Footprint]) -> MemoryReport:
+        """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
+        at, report = self._heard[node]
+        if self._driver.clock.monotonic() - at > SILENT_S or not self._driver.is_connected(node):
+            limit, most = report.limit_bytes, division.capacity(report.limit_bytes)
+            report = MemoryReport(limit, keys_bytes_max=most, cache_bytes_max=most, history_bytes_max=limit)
+        ceiling = report.keys_bytes_max
+        return report._replace(
+            is_full=report.is_full or division.is_full(ceiling, shared, was_full=node in self._full),
+            cache_bytes_max=min(report.cache_bytes_max, division.cache_bytes_max(ceiling, shared)),
+        )
+
+
+def _bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> MemoryBound:
+    """The bound that suits all nodes of the shard."""
+    state, before, group = shard.state, shard.memory_bound, shard.entry.group
+    if state.policy.eviction.evicts:
+        node = min(members, key=lambda each: members[each].cache_bytes_max)
+        most = members[node].cache_bytes_max * (state.byte_count + 1) // (state.memory_bytes + 1)
+        budget = _steady(max(1, most), state.byte_count, before.budget_bytes)
+    elif node := next((each for each, report in members.items() if report.is_full), 0):
+        small = int(members[node].keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+        # The leader keeps its bound, so that the room which deletes make can be used at once.
+        budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
+    else:
+        budget = None
+    history = min(report.history_bytes_max for report in members.values())
+    return MemoryBound(
+        budget,
+        _steady(history, state.history_bytes, before.history_bytes),
+        any(group in report.paused_groups for report in members.values()),
+        "" if budget is None else members[node].shortage(node),
+    )
+
+
+def _steady(bound: int, size: int, before: int | None) -> int | None:
+    """A bound that changes rarely. None: the size is far below it."""
+    if before is not None and abs(bound - before) <= TOLERANCE * before:
+        return before
+    return bound if 2 * size >= bound else None

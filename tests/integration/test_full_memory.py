@@ -1,0 +1,52 @@
+"""A node with little memory. `python -m bench.full_nodes` shows the same at full size."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from pathlib import Path
+
+import holdfast
+import pytest
+from holdfast.errors import OutOfSpaceError
+
+from tests.integration.process_cluster import ProcessCluster, eventually, with_client
+
+VALUE = bytes(1 << 20)
+CACHE = '[[namespaces]]\nname = "cache"\n'
+
+
+def test_a_small_follower_bounds_its_shards(tmp_path: Path) -> None:
+    """Its leaders refuse or evict. Overwrites, renewals and reads go on, and a delete makes room at once."""
+    cluster = ProcessCluster(tmp_path)
+    small = cluster.nodes[3]
+    for node in cluster.nodes.values():
+        setting = 'memory_limit_bytes = "256MiB"\n' if node is small else ""
+        node.config.write_text(f'{setting}{node.config.read_text()}eviction = "noevict"\n{CACHE}')
+
+    async def fill(client: holdfast.Client) -> None:
+        with pytest.raises(OutOfSpaceError, match=r"node 3 has no memory .* 256 MiB") as refused:  # noqa: PT012
+            for number in range(150):
+                await client.put(f"k{number:03}", VALUE, timeout_s=60)
+        assert refused.value.retry_after_ms > 0
+        last = [f"k{each:03}" for each in range(number - 8, number)]
+        await client.put("k000", VALUE, timeout_s=60)
+        await client.touch("k000", ttl_ms=3_600_000, timeout_s=60)
+        assert all(found.value == VALUE for found in await client.get_many(["k000", *last], timeout_s=60))
+        await asyncio.to_thread(eventually, lambda: "no memory" in small.ask("/readyz")[1], "a warning")
+
+        async with holdfast.connect(cluster.endpoints, namespace="cache", timeout_s=60) as cache:
+            for key in range(24):
+                await cache.put(f"c{key}", VALUE)
+            assert not all(await cache.get_many([f"c{key}" for key in range(24)]))
+
+        for key in itertools.chain(last, ["k000"]):
+            await client.delete(key, timeout_s=60)
+        await client.put(last[-1], VALUE, timeout_s=60)
+
+    try:
+        cluster.start(init=True)
+        with_client(cluster, fill)
+        assert small.is_ready()
+    finally:
+        cluster.close()
