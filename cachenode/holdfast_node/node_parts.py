@@ -440,6 +440,8 @@ class NodeParts:
         """Lowers the limits on requests, responses and watches while little memory is free."""
         streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
         bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
+        if streams_share == self._server.calls.share:
+            return
         self._budget.fit(streams_share, bytes_share)
         self._server.calls.share = streams_share
         self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share

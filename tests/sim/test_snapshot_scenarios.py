@@ -276,3 +276,21 @@ def test_a_follower_without_memory_for_two_states_drops_its_own_before_it_builds
     cluster.settle()
 
     assert (behind.tape(), dropped) == (leader.tape(), [2])
+
+
+def test_a_requested_snapshot_shortens_the_log_to_lowered_limits_even_without_new_entries() -> None:
+    """Otherwise a node that is short of memory would hold back writes for ever. Tiny entries count too."""
+    cluster = Cluster(seed=5, log_limits=LogLimits(snapshot_after_bytes=1 << 30))
+    leader = cluster.elect()
+    for n in range(30):
+        assert isinstance(cluster.write(b"x%04d" % n), Applied)
+    leader.group().want_snapshot()
+    cluster.world.run_for(1.0)
+    assert leader.driver is not None
+    assert len(leader.group().journal) > 30
+
+    leader.driver.log_limits = LogLimits(trailing_bytes=1000, entry_bytes=160)
+    leader.group().want_snapshot()
+    cluster.world.run_for(1.0)
+
+    assert len(leader.group().journal) <= 7

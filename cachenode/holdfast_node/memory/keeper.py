@@ -40,13 +40,12 @@ CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
 SILENT_S: Final = 3.0
 """A node that has not reported for this long counts as down."""
 TRIM_EVERY_S: Final = 1.0
-ENTRY_MEMORY_BYTES: Final = 160
-"""Of an entry in a log, besides its data."""
 SMALL_SHARDS_SHARE: Final = 1 / 64
 """Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
 TOLERANCE: Final = 0.03
 """A bound is not changed by less than this, because each change takes an entry."""
-_LOG_LIMITS: Final = LogLimits()
+_LOG_LIMITS: Final = LogLimits(entry_bytes=160)
+"""With plenty of memory. Entries count with their objects, here and where logs are shortened."""
 
 
 class MemoryKeeper:
@@ -142,18 +141,20 @@ class MemoryKeeper:
         """
         driver, groups = self._driver, self._driver.groups
         logs = {
-            number: group.journal.held_bytes + ENTRY_MEMORY_BYTES * len(group.journal)
+            number: group.journal.held_bytes + _LOG_LIMITS.entry_bytes * len(group.journal)
             for number, group in groups.items()
         }
         if sum(logs.values()) > budget_bytes:  # no snapshot shortens the others
-            shards = self._core.local_replicas.shards
-            logs = {n: logs[n] for n in shards if groups[n].has_quorum() and shards[n].state.sealed is None}
+            serving = [
+                n for n, shard in self._core.local_replicas.shards.items() if shard.state.sealed is None
+            ]
+            logs = {n: logs[n] for n in serving if groups[n].has_quorum() and not groups[n].is_receiving()}
         long, paused = division.long_logs(budget_bytes, logs)
         driver.log_limits = replace(
             _LOG_LIMITS,
             snapshot_after_bytes=min(_LOG_LIMITS.snapshot_after_bytes, budget_bytes),
             trailing_bytes=min(_LOG_LIMITS.trailing_bytes, budget_bytes // 2 // max(1, len(groups))),
-            copied_bytes=min(_LOG_LIMITS.copied_bytes, budget_bytes // 2),
+            copied_bytes=min(_LOG_LIMITS.copied_bytes, budget_bytes // 4),
             snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
         )
         if driver.disk_is_full():  # it takes no entries, and the other replicas go on without it

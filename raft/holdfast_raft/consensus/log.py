@@ -52,6 +52,7 @@ class LogLimits:
         copied_bytes: as trailing_bytes, while another node copies this group.
         snapshot_rest: after each step a snapshot pauses this many times as long as the step took. Clients
             wait for the loop and no client waits for a snapshot, so it gets a fifth of the loop's time.
+        entry_bytes: what an entry counts for in trailing_bytes and copied_bytes, besides its data.
     """
 
     snapshot_after_bytes: int = 64 * 1024 * 1024
@@ -60,6 +61,7 @@ class LogLimits:
     bulk_bytes: int = BULK_BYTES_MIN
     copied_bytes: int = 256 * 1024 * 1024
     snapshot_rest: float = 4
+    entry_bytes: int = 0
 
 
 class GroupWal(Protocol):

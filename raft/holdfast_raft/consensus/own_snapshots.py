@@ -144,7 +144,7 @@ class OwnSnapshots:
         journal, limits = self._group.journal, self._node.log_limits
         keep, size = self.position.index, 0
         while keep > journal.base_index:
-            size += len(journal[keep - journal.base_index][0])
+            size += len(journal[keep - journal.base_index][0]) + limits.entry_bytes
             if size > (limits.copied_bytes if keep > self._keep_after else limits.trailing_bytes):
                 break
             keep -= 1

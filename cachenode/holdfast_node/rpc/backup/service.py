@@ -135,8 +135,11 @@ class BackupService:
             leader = self._context.address_of(shard.leader or 0)
             raise error(Reason.NOT_LEADER, f"this node does not lead group {entry.group}", leader=leader)
         # With another budget the shard could evict the keys. Writes in the queue would not be counted.
-        has_policy = self._core.epoch >= request.epoch and state.policy == self._core.policy_of(
-            entry.namespace
-        )
+        policy, bound = self._core.policy_of(entry.namespace), shard.memory_bound
+        has_policy = self._core.epoch >= request.epoch and policy and state.policy == bound.applied_to(policy)
         if not has_policy or state.level < ACCESS_LEVEL or shard.figures().queue_operations:
             raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
+        if bound.is_paused:
+            raise error(Reason.BUSY, f"group {entry.group} waits for a snapshot", retry_after_ms=50)
+        if bound.budget_bytes and state.byte_count + sum(map(len, keys.records)) > bound.budget_bytes:
+            raise error(Reason.OUT_OF_SPACE, bound.why)
