@@ -171,6 +171,8 @@ EVICT_VISITS_MAX: Final = 4 * ENTRY_KEYS_MAX
 # While eviction is behind, a state may exceed its budget by this fraction (1/n). Beyond it writes that
 # enlarge the state are refused BUSY.
 BUDGET_OVERSHOOT: Final = 8
+# The same for its slice of a namespace's limit.
+SLICE_OVERSHOOT: Final = 16
 # Samples of reads are proposed only above this percentage of the budget. Below it nothing is evicted.
 TOUCH_BUDGET_PERCENT: Final = 80
 TOUCH_INTERVAL_MS: Final = 100

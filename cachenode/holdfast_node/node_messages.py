@@ -57,6 +57,21 @@ class ReplicaReport(NamedTuple):
     level: int = 0
 
 
+class SliceReport(NamedTuple):
+    """A shard's slice of one limit of its namespace, and what it asks for; see node_messages.proto."""
+
+    group: int
+    unit: int
+    applied: int
+    used: int
+    granted: int
+    is_idle: bool = False
+    leads: bool = False
+    wanted: int = 0
+    needed: int = 0
+    order: int = 0
+
+
 class CopyReport(NamedTuple):
     """The state of one unfinished copy on the sending node; see node_messages.proto."""
 
@@ -107,6 +122,7 @@ class Report(NamedTuple):
     stored_level: int = 0
     spare_cpu_percent: int | None = None
     memory: MemoryReport = MemoryReport()
+    slices: tuple[SliceReport, ...] = ()
 
 
 class SealOrder(NamedTuple):
@@ -168,6 +184,18 @@ class TransferOrder(NamedTuple):
 
     group: int
     to_node: int
+
+
+class SliceOrder(NamedTuple):
+    """Give `group` this slice of a limit; see node_messages.proto."""
+
+    group: int
+    unit: int
+    id: int
+    granted: int
+    evicts: bool = False
+    is_full: bool = False
+    others: int = 0
 
 
 class CreateOrder(NamedTuple):
@@ -260,6 +288,7 @@ Order = (
     | RetireOrder
     | DropCopyOrder
     | TransferOrder
+    | SliceOrder
     | CreateOrder
     | StoreLevelOrder
 )
@@ -307,6 +336,7 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             stored_level=message.stored_level,
             spare_cpu_percent=message.spare_cpu_percent,
             memory=pb.MemoryReport(**message.memory._asdict()) if message.memory.limit_bytes else None,
+            slices=(pb.SliceReport(**each._asdict()) for each in message.slices),
         )
         report.MergeFromString(_write_replicas(message.replicas))
         return pb.NodeMessage(report=report)
@@ -355,6 +385,8 @@ def _order(order: Order) -> pb.Order:  # noqa: PLR0911 - one case an order
         return pb.Order(plan=order.plan, copy=copy)
     if isinstance(order, TransferOrder):
         return pb.Order(transfer=pb.TransferOrder(**order._asdict()))
+    if isinstance(order, SliceOrder):
+        return pb.Order(slice=pb.SliceOrder(**order._asdict()))
     if isinstance(order, CreateOrder):
         create = pb.CreateOrder(
             namespace=order.namespace, target=_target(order.target), units=_units(order.units)
@@ -420,7 +452,16 @@ T = TypeVar("T", bound=Any)
 
 _FIELDS: dict[Any, attrgetter[tuple[Any, ...]]] = {
     kind: attrgetter(*kind._fields)
-    for kind in (ReplicaReport, CopyReport, MemoryReport, TransferOrder, NodeMetadata, NamespaceMetadata)
+    for kind in (
+        ReplicaReport,
+        SliceReport,
+        CopyReport,
+        MemoryReport,
+        SliceOrder,
+        TransferOrder,
+        NodeMetadata,
+        NamespaceMetadata,
+    )
 }
 """Reads all fields of a message in one call: a report holds hundreds of these messages."""
 
@@ -454,6 +495,7 @@ def _read_report(message: pb.Report) -> Report:
         message.stored_level,
         message.spare_cpu_percent if message.HasField("spare_cpu_percent") else None,
         _read_memory(message.memory),
+        slices=tuple(_same(SliceReport, each) for each in message.slices),
     )
     for field in pb.Report.DESCRIPTOR.fields:
         if field.name != "replicas":
@@ -480,6 +522,8 @@ def _read_order(message: pb.Order) -> Order:  # noqa: PLR0911 - one case an orde
         )
     if act == "transfer":
         return _same(TransferOrder, message.transfer)
+    if act == "slice":
+        return _same(SliceOrder, message.slice)
     if act == "create":
         create = message.create
         return CreateOrder(create.namespace, _read_target(create.target), _read_units(create))

@@ -339,7 +339,7 @@ def _figures(figures: ShardFigures) -> dict[str, float | None]:
     return {
         "keys": stats["keys"],
         "bytes": stats["bytes"],
-        "budget_bytes": figures.policy.budget_bytes,
+        "budget_bytes": figures.policy.limit.bytes or figures.policy.budget_bytes,
         "revision": figures.revision,
         "hits": figures.hits,
         "misses": figures.misses,

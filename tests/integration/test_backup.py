@@ -30,7 +30,7 @@ def content(client):
 def test_a_lost_cluster_returns_on_more_nodes(tmp_path):
     """With keys, times to live, policies and users. A running client never sees it empty, and goes on."""
     with secured(tmp_path / "old", 1) as old:
-        old.run("namespace create fleet --hashed --shards 3 --noevict --budget 8MiB")
+        old.run("namespace create fleet --hashed --shards 3 --noevict --budget 8MiB --max-keys 1M")
         token = old.user("app", "read write -n fleet")
         with (
             old.connect(token, namespace="fleet") as client,
@@ -66,6 +66,7 @@ def test_a_lost_cluster_returns_on_more_nodes(tmp_path):
                 assert (MarkKind.SNAPSHOT_BEGINS in kinds, item.value) == (True, b"new")
                 assert new.run("get k", 3, {"HOLDFAST_TOKEN": token})["reason"] == "PERMISSION_DENIED"
                 policy = new.run("namespace show fleet")
+                assert policy["max_keys"] == 1_000_000
                 assert (policy["eviction"], policy["budget_bytes"], policy["shards"]) == (
                     "noevict",
                     8 << 20,

@@ -2,7 +2,8 @@
 
 A target continues where its source stopped: same revision, stamp, feature level, policy and session records.
 With several sources the greatest revision, stamp and level count. The deadlines of the other sources move by
-the difference, so that their keys and session records keep their remaining time.
+the difference, so that their keys and session records keep their remaining time. A slice of the
+namespace's limits is divided in proportion to the keys, or added up: the sum of all slices never grows here.
 
 The dicts of keys and session records are shared and copied on write. A hand-over therefore takes time for the
 number of buckets, sessions and events, not of keys.
@@ -29,6 +30,9 @@ def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
     part.history = space.history.cut(start, end, source)
+    shares = zip(space.policy.slice, part.used(), space.used(), strict=True)
+    sizes = [granted * own // max(1, used) for granted, own, used in shares]
+    part.policy = space.policy.with_slice(sizes, space.policy.budget_bytes)
     return part
 
 
@@ -39,7 +43,8 @@ def joined(
 
     Raises ValueError if they are in another order.
     """
-    whole = Keyspace(policy)
+    sizes = map(sum, zip(*(space.granted() for space in spaces), strict=True))
+    whole = Keyspace(policy.with_slice(sizes, sum(space.policy.budget_bytes for space in spaces)))
     whole.revision = max(space.revision for space in spaces)
     whole.stamp_ms = max(space.stamp_ms for space in spaces)
     whole.level = max(space.level for space in spaces)

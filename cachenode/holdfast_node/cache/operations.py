@@ -43,6 +43,7 @@ from holdfast_node.cache.op import (
     Op,
 )
 from holdfast_node.cache.op import PUT as PUT_OP
+from holdfast_node.cache.policy import Size
 from holdfast_node.cache.results import ManyResults, OpResult, Page, TxnOutcome, found_value, success
 from holdfast_node.feature_levels import ACCESS_LEVEL
 
@@ -171,8 +172,8 @@ def write(space: Keyspace, op: Op) -> OpResult:
         return result
     if record is not None:
         growth = len(record) - len(old) if old is not None else len(record) + len(key) + RECORD_OVERHEAD
-        if growth > 0 and space.buckets.byte_count + growth > space.policy.budget_bytes:
-            refusal = make_room(space, growth, counted_bytes(key, record), (key,))
+        if growth > 0 and space.over_budget(growth, old is None):
+            refusal = make_room(space, Size(growth, old is None), Size(counted_bytes(key, record), 1), (key,))
             if refusal is not None:
                 return refusal
     space.revision = revision
@@ -273,17 +274,19 @@ def _room_for(
     events: dict[bytes, int],
 ) -> OpResult | None:
     """Makes room for all writes of a transaction together."""
-    written = growth = 0
+    written = growth = kept = new_keys = 0
     for key in events:
         new, old = after[key], before[key]
         if new is not None:
             written += counted_bytes(key, new)
             growth += counted_bytes(key, new)
+            kept += 1
+        new_keys += (new is not None) - (old is not None)
         if old is not None:
             growth -= counted_bytes(key, old)
-    if growth <= 0 or space.buckets.byte_count + growth <= space.policy.budget_bytes:
+    if not space.over_budget(growth, new_keys):
         return None
-    return make_room(space, growth, written, tuple(before))
+    return make_room(space, Size(growth, new_keys), Size(written, kept), tuple(before))
 
 
 def read(space: Keyspace, op: Op, hide_expired_at: int | None, now_ms: int = 0) -> OpResult:

@@ -100,7 +100,7 @@ def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: Colu
         and len(set(sequences)) == count
         and session.applied.keys().isdisjoint(sequences)
         and sessions.byte_count + count * REPEAT_RECORD_BYTES < REPEAT_TABLE_BYTES_MAX
-        and space.buckets.byte_count + size <= space.policy.budget_bytes
+        and not space.over_budget(size, count)
     )
 
 

@@ -6,8 +6,9 @@ the same keys.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from holdfast_node.limits import (
     BUDGET_BYTES_DEFAULT,
@@ -31,6 +32,20 @@ class Eviction(IntEnum):
         return self is Eviction.CLOCK
 
 
+class Size(NamedTuple):
+    """An amount in each of the two units in which a namespace can be limited."""
+
+    bytes: int = 0
+    keys: int = 0
+
+
+NO_SIZE: Final = Size()
+BYTES, KEYS = UNITS = range(2)
+"""Positions in a Size."""
+LIMIT_FIELDS: Final = ("limits.bytes", "limits.keys")
+"""By unit: the field that a refusal names."""
+
+
 class Policy(NamedTuple):
     """Bounds of one shard's state.
 
@@ -38,12 +53,32 @@ class Policy(NamedTuple):
         budget_bytes: for its keys, counted as len(key) + len(value) + 64.
         eviction: what happens to a write that does not fit.
         history_events, history_bytes: bounds of the events kept for watchers. The oldest are dropped first.
+        limit: for all shards of the namespace together; 0: none.
+        slice: this shard's part of each limit that is set (slices/). The budget is not above it.
     """
 
     budget_bytes: int = BUDGET_BYTES_DEFAULT
     eviction: Eviction = Eviction.CLOCK
     history_events: int = HISTORY_EVENTS_DEFAULT
     history_bytes: int = HISTORY_BYTES_DEFAULT
+    limit: Size = NO_SIZE
+    slice: Size = NO_SIZE
+
+    def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
+        """The policy with a slice of these sizes, within the limits, and this budget, within the slice."""
+        granted = Size(*map(min, sizes, self.limit))
+        if self.limit.bytes:
+            return self._replace(slice=granted, budget_bytes=max(1, min(budget_bytes, granted.bytes)))
+        return self._replace(slice=granted)
+
+    def refusal_text(self, unit: int, used: int) -> str:
+        """Why a namespace that never evicts refuses a write. used: by all its shards."""
+        name = Size._fields[unit]
+        return (
+            f"the namespace holds {used} {name} and its limit is {self.limit[unit]} {name}, so the write does"
+            " not fit. Try again when keys were deleted or have expired, or raise the limit with"
+            f" `holdfast namespace set --max-{name}`"
+        )
 
     def problem(self) -> str:
         """Why the policy is invalid; '' if it is valid."""

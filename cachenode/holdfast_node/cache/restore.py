@@ -32,6 +32,9 @@ def apply(space: Keyspace, keys: RestoredKeys) -> None:
         space.buckets.set(
             place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:]
         )
+    # The slice grows with the keys, or they would be evicted although their namespace has room.
+    sizes = map(max, space.policy.slice, space.used())
+    space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.buckets.byte_count))
 
 
 def copy_steps(old: Keyspace, new: Keyspace, start: bytes, end: bytes, revision: int) -> Iterator[None]:

@@ -31,7 +31,7 @@ from typing import NamedTuple, cast
 from holdfast.errors import Reason
 
 from holdfast_node import limits
-from holdfast_node.cache import handover, operations, plain_puts, restore
+from holdfast_node.cache import growth, handover, operations, plain_puts, restore
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Entry, Run
@@ -43,7 +43,7 @@ from holdfast_node.cache.keyspace.inherited_events import Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import Columns, Op
 from holdfast_node.cache.overwrite import overwrites
-from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.cache.results import OpResult, Page
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Session, Sessions
@@ -124,6 +124,18 @@ class State:
         """The size of the keys as counted against the budget."""
         return self._space.buckets.byte_count
 
+    def used(self) -> Size:
+        """The bytes and keys held."""
+        return self._space.used()
+
+    def granted(self) -> Size:
+        """The shard's slice of each limit of its namespace; without a limit, what is used."""
+        return self._space.granted()
+
+    def growth(self, ops: Sequence[Op]) -> growth.Growth:
+        """What these writes would add if they were applied now."""
+        return growth.of(self._space, ops)
+
     @property
     def memory_bytes(self) -> int:
         """An estimate of the memory that the keys take."""
@@ -158,7 +170,10 @@ class State:
             return False
         policy = self._space.policy
         percent = limits.TOUCH_BUDGET_PERCENT
-        return self.byte_count * 100 > policy.budget_bytes * percent and policy.eviction.evicts
+        is_near = self.byte_count * 100 > policy.budget_bytes * percent or (
+            policy.limit.keys > 0 and self.key_count * 100 > policy.slice.keys * percent
+        )
+        return is_near and policy.eviction.evicts
 
     def next_deadline(self) -> int | None:
         """The earliest deadline, at which an expire entry is needed."""

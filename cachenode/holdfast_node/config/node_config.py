@@ -30,7 +30,8 @@ from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
 from holdfast_node.config.problems import ConfigError, Problems
 from holdfast_node.config.settings import settings_of
 from holdfast_node.config.values import checked
-from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, LIMITS_LEVEL
+from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
 NODES_MAX = 64
 SHARDS_MAX = 1024
@@ -59,6 +60,7 @@ class NamespaceConfig:
     eviction: str
     strict_ttl: bool
     splits: tuple[bytes, ...]
+    limits: Limits = NO_LIMITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,7 +299,8 @@ def _namespace(where: str, row: dict[str, Any]) -> NamespaceConfig:
     splits = tuple(_split(f"{where}splits[{i}]", text) for i, text in enumerate(row.pop("splits")))
     if any(left >= right for left, right in itertools.pairwise(splits)):
         raise ConfigError(f"{where}splits", "must be in ascending order of their bytes, each once")
-    return NamespaceConfig(splits=splits, **row)
+    limits = Limits(*(row.pop(f"max_{name}") for name in Limits._fields))
+    return NamespaceConfig(splits=splits, limits=limits, **row)
 
 
 def _split(key: str, text: object) -> bytes:
@@ -436,6 +439,10 @@ def _check_namespaces(config: Config) -> None:
     for i, name in enumerate(names):
         if names.index(name) != i:
             raise ConfigError(f"namespaces[{i}].name", f"{name!r} is listed twice")
+        if any(config.namespaces[i].limits) and config.initial_level < LIMITS_LEVEL:
+            raise ConfigError(
+                f"namespaces[{i}]", f"has limits, which need an initial_level of {LIMITS_LEVEL}"
+            )
     shards = sum(len(entry.splits) + 1 for entry in config.namespaces)
     if shards > SHARDS_MAX:
         raise ConfigError("namespaces", f"make {shards} shards; at most {SHARDS_MAX}")

@@ -9,6 +9,7 @@ from typing import Literal, NamedTuple
 
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import NODE_MEMORY_BYTES_MIN
+from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
 
 MIB = 1024 * 1024
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -302,6 +303,24 @@ SETTINGS: tuple[Setting, ...] = (
         bool,
         False,
         "Whether BOUNDED and ANY reads hide keys that have expired by the clock of the replica.",
+    ),
+    *(
+        Setting(
+            f"namespaces[].max_{name}",
+            int,
+            0,
+            f"{text} Default: no limit.",
+            getattr(LIMITS_MIN, name),
+            LIMIT_MAX,
+            unit="bytes" if name.startswith("bytes") else "",
+        )
+        for name, text in (
+            ("bytes", "Size of the keys of all shards together. It takes the place of budget_bytes."),
+            ("keys", "Number of keys of all shards together."),
+            ("operations_per_s", "Operations a second in the cluster."),
+            ("bytes_per_s", "Bytes a second in the cluster."),
+            ("watches", "Open watches in the cluster."),
+        )
     ),
     Setting(
         "namespaces[].splits",

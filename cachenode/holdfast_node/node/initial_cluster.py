@@ -40,7 +40,11 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
     nodes = tuple(NodeMetadata(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes)
     spaces = tuple(
         NamespaceMetadata(
-            entry.name, entry.budget_bytes, int(Eviction[entry.eviction.upper()]), entry.strict_ttl
+            entry.name,
+            entry.budget_bytes,
+            int(Eviction[entry.eviction.upper()]),
+            entry.strict_ttl,
+            limits=entry.limits,
         )
         for entry in config.namespaces
     )
@@ -71,7 +75,13 @@ def bootstrap(config: Config) -> Bootstrap:
     return Bootstrap(
         nodes=tuple(Node(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes),
         namespaces=tuple(
-            Namespace(entry.name, entry.budget_bytes, Eviction[entry.eviction.upper()], entry.strict_ttl)
+            Namespace(
+                entry.name,
+                entry.budget_bytes,
+                Eviction[entry.eviction.upper()],
+                entry.strict_ttl,
+                limits=entry.limits,
+            )
             for entry in config.namespaces
         ),
         shards=rows,

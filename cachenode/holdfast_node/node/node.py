@@ -28,7 +28,7 @@ from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node import node_messages
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.initial_cluster import InitialCluster
@@ -43,6 +43,7 @@ from holdfast_node.placement.controller import PlacementController
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.shard.shard import Shard
+from holdfast_node.slices.ledger import SliceLedger
 
 CONTROL_BYTES_MAX = 64 << 10
 """Larger messages take the bulk lane."""
@@ -100,6 +101,7 @@ class NodeCore:
         self.driver = driver
         self._process = process
         self._clock = clock
+        self._ledger = SliceLedger(self.send)
         self._initial = initial
         known = self.metadata = saved_metadata or initial.metadata
         self.incarnation_min = 0
@@ -159,7 +161,9 @@ class NodeCore:
         """Makes the state machine of a replica. state: what it starts with; None: nothing."""
         if entry.namespace != PLACEMENT_NAMESPACE:
             assert state is None or isinstance(state, State), "a shard starts with the state of a shard"
-            return self._process.make_shard(self, entry, state)
+            shard = self._process.make_shard(self, entry, state)
+            shard.slices.report_soon = self.agent.changed
+            return shard
         assert state is None or isinstance(state, PlacementState), "the placement group moves its own state"
         first = self._initial.bootstrap if entry.group == PLACEMENT_GROUP else None
         return PlacementReplica(entry, first, self._clock, state=state, sealing=self._placement_sealed)
@@ -237,7 +241,10 @@ class NodeCore:
         that the current one keeps.
         """
         space = self.namespaces.get(namespace) if self._knows_policies else None
-        return Policy(space.budget_bytes, Eviction(space.eviction)) if space is not None else None
+        if space is None:
+            return None
+        limit = Size(space.limits.bytes, space.limits.keys)  # a limit on bytes takes the place of the budget
+        return Policy(limit.bytes or space.budget_bytes, Eviction(space.eviction), limit=limit)
 
     # ---- where the placement group is ------------------------------------------------------------------
 
@@ -275,6 +282,8 @@ class NodeCore:
         """Passes a node's report to the controller, if there is one."""
         if self.controller is not None:
             self.controller.receive_report(sender, report)
+            if report.slices:
+                self._ledger.reported(self.controller, report.slices, self._clock.monotonic())
 
     def update_addresses(self) -> None:
         """Tells clients a peer's new address from now on: it may lead before that is published."""

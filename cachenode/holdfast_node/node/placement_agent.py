@@ -160,6 +160,7 @@ class PlacementAgent:
 
     def report(self) -> Report:
         """The state of this node now."""
+        shards = self._local_replicas.shards.values()
         return Report(
             self._incarnation,
             self._receiver.epoch,
@@ -171,6 +172,7 @@ class PlacementAgent:
             self._levels.stored_level,
             self._figures.spare_cpu_percent(),
             self.memory,
+            slices=tuple(each for shard in shards if shard.slices.units for each in shard.slices.reports()),
         )
 
     def _replicas(self) -> tuple[ReplicaReport, ...]:
@@ -263,6 +265,8 @@ class PlacementAgent:
             replicas.drop_copy(order.group)
         elif isinstance(order, node_messages.TransferOrder):
             self._transfer(order)
+        elif isinstance(order, node_messages.SliceOrder):
+            self._slice(order)
         elif isinstance(order, node_messages.StoreLevelOrder):
             self._levels.store_level(min(order.level, LEVEL_MAX))
             self.changed()
@@ -293,6 +297,11 @@ class PlacementAgent:
 
         self._proposing.add(name)
         replica.propose_seal_command(command, self._clock.monotonic() + PROPOSAL_WITHIN, done)
+
+    def _slice(self, order: node_messages.SliceOrder) -> None:
+        replica = self._local_replicas.replicas.get(order.group)
+        if isinstance(replica, Shard):
+            replica.slices.take(order)
 
     def _transfer(self, order: node_messages.TransferOrder) -> None:
         group = self._driver.groups.get(order.group)

@@ -12,6 +12,7 @@ from holdfast_node.cache.memory_bound import MemoryBound
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.raft_group import Driver, RaftGroup
+from holdfast_node.slices.holder import SliceHolder
 
 
 class ShardContext(Protocol):
@@ -25,6 +26,8 @@ class ShardContext(Protocol):
     def cluster_level(self) -> int: ...
     @property
     def memory_bound(self) -> MemoryBound: ...
+    @property
+    def slices(self) -> SliceHolder: ...
     @property
     def clock(self) -> Clock: ...
     @property

@@ -73,6 +73,8 @@ class LeaderTasks:
         self._turn_at = _NEVER  # the requested turn
         self._planned_ms: float = _NEVER  # the deadline for which it was requested
         self._in_flight: dict[str, object] = {}
+        if policy is not None:
+            shard.slices.want_limit(policy.limit)
 
     @property
     def may_stamp(self) -> bool:
@@ -83,6 +85,8 @@ class LeaderTasks:
         """The namespace's configured policy has changed."""
         if policy != self._policy:
             self._policy = policy
+            if policy is not None:
+                self._shard.slices.want_limit(policy.limit)
             self._request_turn_at(self._clock.monotonic())
 
     def next_stamp_ms(self) -> int:
@@ -110,6 +114,7 @@ class LeaderTasks:
         self._steered = False
         self._steer_at = now
         self._in_flight.clear()
+        self._shard.slices.forget()
         if leading:
             self._shard.request_turn()
 
@@ -166,7 +171,7 @@ class LeaderTasks:
             return False
         state = self._shard.state
         if now >= self._retry_at:
-            policy = self._policy
+            policy = self._policy and self._shard.slices.sliced(self._policy)
             if policy is not None and policy != state.policy and state.sealed is None:
                 self._propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
             level = self._shard.cluster_level

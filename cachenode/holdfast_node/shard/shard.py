@@ -55,6 +55,7 @@ from holdfast_node.shard.reads import Read, ReadAnswer, Reads
 from holdfast_node.shard.watch_hub import MARK_TICK, Encode, WatchHub
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.shard.writes import Outcomes, Write, Writes
+from holdfast_node.slices.holder import SliceHolder
 from holdfast_node.snapshot_adapter import BuilderAdapter
 
 RETRY_AFTER_MS = 20
@@ -131,6 +132,7 @@ class Shard:
         self._span = entry.span()
         self._policy = policy
         self.memory_bound = UNBOUNDED
+        self.slices = SliceHolder(self)
         self._strict_ttl = strict_ttl
         self._marks_armed = False
         self._is_bound = False

@@ -77,8 +77,9 @@ class Write:
     """The writes of one frame. `Shard.write` returns it, so that reads of the same frame can wait for it."""
 
     __slots__ = (
-        "_owner", "answered_below", "author", "began", "deadline", "done", "entries_under_way", "level",
-        "op_bytes", "ops", "outcomes", "proposed", "session", "settled", "size", "waiting", "weight",
+        "_owner", "answered_below", "author", "began", "deadline", "done", "entries_under_way", "is_admitted",
+        "level", "op_bytes", "ops", "outcomes", "proposed", "session", "settled", "size", "waiting",
+        "weight",
     )  # fmt: skip
 
     def __init__(
@@ -101,6 +102,7 @@ class Write:
         self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(map(Op.weight, ops))
         # The feature level that its entries need.
         self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
+        self.is_admitted = False  # by the shard's SliceHolder
         self.proposed = 0  # how many operations
         self.entries_under_way = 0  # entries that hold some of them and have no outcome yet
         self.outcomes: Outcomes | None = None  # collected only when the frame is more than one entry
@@ -213,7 +215,10 @@ class Writes:
                 self.refuse_queue()
         elif may_stamp:
             while self._queue and group.can_propose() and not self._is_slow():
-                self._propose(self._pack())
+                entry = self._pack()
+                if not entry.parts:
+                    break
+                self._propose(entry)
 
     def _is_slow(self) -> bool:
         oldest = next(iter(self._proposed_at.values()), None)
@@ -229,6 +234,8 @@ class Writes:
             if write.settled:
                 self._take_first()
                 continue
+            if self._shard.slices.units and not self._has_room(write):
+                break
             size += write.size
             weight += write.weight
             # A frame is divided only if it exceeds an entry's bounds, never to fill up an entry.
@@ -244,6 +251,16 @@ class Writes:
             entry.parts.append(_Part(write, 0, len(write.ops)))
             write.proposed = len(write.ops)
         return entry
+
+    def _has_room(self, write: Write) -> bool:
+        """False: the frame waits for a larger slice of its namespace's limits, and the others behind it."""
+        if not (write.is_admitted or write.proposed):
+            release = self._shard.slices.admit(write.ops)
+            if release is None:
+                return False
+            write.is_admitted = True
+            write.when_settled(release)
+        return True
 
     def _pack_part(self, entry: _Entry, write: Write) -> None:
         """Packs as many of a large frame's next operations as fit an entry, at least one."""
@@ -269,8 +286,6 @@ class Writes:
 
     def _propose(self, entry: _Entry) -> None:
         parts = entry.parts
-        if not parts:
-            return
         deadline, has_columns = 0.0, False
         for write, _, _ in parts:
             write.entries_under_way += 1
@@ -300,6 +315,8 @@ class Writes:
         bound = self._shard.memory_bound
         if bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes:
             results = [[bound.explained(result) for result in run] for run in results]
+        if self._shard.slices.units:
+            results = [self._shard.slices.explained(run) for run in results]
         for part, answers in zip(parts, results, strict=True):
             write = part.write
             write.entries_under_way -= 1

@@ -7,7 +7,8 @@ The entries in the log of a shard's group, each in this container:
 
 kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel,
 10 RestoreKeys (level 2). The payload is the message below. The version is 1, except for a Batch: 2 with `units`,
-3 with an `author` (level 2), 4 with a PutMany (level 3); 3 and 4 may have `units`. Any change of a message's
+3 with an `author` (level 2), 4 with a PutMany (level 3); 3 and 4 may have `units`. A Policy with a limit
+has version 2 (level 4). Any change of a message's
 meaning, also a new field, needs a feature level and a new version of the container: a replica that does not
 know a kind or version stops instead of guessing.
 """
@@ -198,12 +199,22 @@ class Policy(_message.Message):
     EVICTION_FIELD_NUMBER: _builtins.int
     HISTORY_EVENTS_FIELD_NUMBER: _builtins.int
     HISTORY_BYTES_FIELD_NUMBER: _builtins.int
+    LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    LIMIT_KEYS_FIELD_NUMBER: _builtins.int
+    SLICE_BYTES_FIELD_NUMBER: _builtins.int
+    SLICE_KEYS_FIELD_NUMBER: _builtins.int
     budget_bytes: _builtins.int
     """Maximum size of all keys, each counted as len(key) + len(value) + 64. Required, >= 1."""
     eviction: Global___Eviction.ValueType
     history_events: _builtins.int
     """Maximum number and size of the events kept for watches. The oldest are dropped first."""
     history_bytes: _builtins.int
+    limit_bytes: _builtins.int
+    """Level 4. The namespace's limits on the bytes and keys of all its shards. 0: none."""
+    limit_keys: _builtins.int
+    slice_bytes: _builtins.int
+    """Level 4. This shard's slice of each limit that is set; it may be 0. budget_bytes is not above the slice, or 1."""
+    slice_keys: _builtins.int
     def __init__(
         self,
         *,
@@ -211,10 +222,14 @@ class Policy(_message.Message):
         eviction: Global___Eviction.ValueType = ...,
         history_events: _builtins.int = ...,
         history_bytes: _builtins.int = ...,
+        limit_bytes: _builtins.int = ...,
+        limit_keys: _builtins.int = ...,
+        slice_bytes: _builtins.int = ...,
+        slice_keys: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -158,6 +158,7 @@ class Report(_message.Message):
     STORED_LEVEL_FIELD_NUMBER: _builtins.int
     SPARE_CPU_PERCENT_FIELD_NUMBER: _builtins.int
     MEMORY_FIELD_NUMBER: _builtins.int
+    SLICES_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -179,6 +180,10 @@ class Report(_message.Message):
     def memory(self) -> Global___MemoryReport:
         """Absent: unknown."""
 
+    @_builtins.property
+    def slices(self) -> _containers.RepeatedCompositeFieldContainer[Global___SliceReport]:
+        """Level 4. For each replica of a namespace with several shards, and each of its limits on bytes and keys."""
+
     def __init__(
         self,
         *,
@@ -192,10 +197,11 @@ class Report(_message.Message):
         stored_level: _builtins.int = ...,
         spare_cpu_percent: _builtins.int | None = ...,
         memory: Global___MemoryReport | None = ...,
+        slices: _abc.Iterable[Global___SliceReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015
@@ -333,6 +339,60 @@ class ReplicaReport(_message.Message):
 Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
 
 @_typing.final
+class SliceReport(_message.Message):
+    """A shard's slice of one limit of its namespace. All amounts are in the unit of that limit."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    UNIT_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    GRANTED_FIELD_NUMBER: _builtins.int
+    IS_IDLE_FIELD_NUMBER: _builtins.int
+    LEADS_FIELD_NUMBER: _builtins.int
+    WANTED_FIELD_NUMBER: _builtins.int
+    NEEDED_FIELD_NUMBER: _builtins.int
+    ORDER_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    unit: _builtins.int
+    """0: bytes, 1: keys."""
+    applied: _builtins.int
+    used: _builtins.int
+    granted: _builtins.int
+    is_idle: _builtins.bool
+    """The replica has had no operation for two seconds."""
+    leads: _builtins.bool
+    """The fields below are set by leaders only."""
+    wanted: _builtins.int
+    """Growth that had no room since the last order, and that of the write that waits."""
+    needed: _builtins.int
+    """The size of the largest key of the write that waits. 0: none waits."""
+    order: _builtins.int
+    """The id of the last SliceOrder that has taken effect."""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        unit: _builtins.int = ...,
+        applied: _builtins.int = ...,
+        used: _builtins.int = ...,
+        granted: _builtins.int = ...,
+        is_idle: _builtins.bool = ...,
+        leads: _builtins.bool = ...,
+        wanted: _builtins.int = ...,
+        needed: _builtins.int = ...,
+        order: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "granted", b"granted", "group", b"group", "is_idle", b"is_idle", "leads", b"leads", "needed", b"needed", "order", b"order", "unit", b"unit", "used", b"used", "wanted", b"wanted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SliceReport: _TypeAlias = SliceReport  # noqa: Y015
+
+@_typing.final
 class CopyReport(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -386,6 +446,7 @@ class Order(_message.Message):
     TRANSFER_FIELD_NUMBER: _builtins.int
     CREATE_FIELD_NUMBER: _builtins.int
     STORE_LEVEL_FIELD_NUMBER: _builtins.int
+    SLICE_FIELD_NUMBER: _builtins.int
     plan: _builtins.int
     abort: _builtins.int
     """Group ids."""
@@ -403,6 +464,8 @@ class Order(_message.Message):
     def transfer(self) -> Global___TransferOrder: ...
     @_builtins.property
     def create(self) -> Global___CreateOrder: ...
+    @_builtins.property
+    def slice(self) -> Global___SliceOrder: ...
     def __init__(
         self,
         *,
@@ -417,12 +480,13 @@ class Order(_message.Message):
         transfer: Global___TransferOrder | None = ...,
         create: Global___CreateOrder | None = ...,
         store_level: _builtins.int = ...,
+        slice: Global___SliceOrder | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "retire", b"retire", "seal", b"seal", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "retire", b"retire", "seal", b"seal", "slice", b"slice", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "plan", b"plan", "retire", b"retire", "seal", b"seal", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "plan", b"plan", "retire", b"retire", "seal", b"seal", "slice", b"slice", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["seal", "abort", "unseal", "copy", "snapshot", "retire", "drop_copy", "transfer", "create", "store_level"]  # noqa: Y015
+    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["seal", "abort", "unseal", "copy", "snapshot", "retire", "drop_copy", "transfer", "create", "store_level", "slice"]  # noqa: Y015
     _WhichOneofArgType_act: _TypeAlias = _typing.Literal["act", b"act"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_act) -> _WhichOneofReturnType_act | None: ...
 
@@ -525,6 +589,49 @@ class CopyOrder(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CopyOrder: _TypeAlias = CopyOrder  # noqa: Y015
+
+@_typing.final
+class SliceOrder(_message.Message):
+    """Level 4. To the leader of a shard: its new slice of a limit."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    UNIT_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    GRANTED_FIELD_NUMBER: _builtins.int
+    EVICTS_FIELD_NUMBER: _builtins.int
+    IS_FULL_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    unit: _builtins.int
+    """As in SliceReport."""
+    id: _builtins.int
+    granted: _builtins.int
+    evicts: _builtins.bool
+    """True: keys are evicted to fit the slice. False: the slice does not shrink below the present use."""
+    is_full: _builtins.bool
+    """The namespace has no room for all that the shard wants."""
+    others: _builtins.int
+    """What the other shards use."""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        unit: _builtins.int = ...,
+        id: _builtins.int = ...,
+        granted: _builtins.int = ...,
+        evicts: _builtins.bool = ...,
+        is_full: _builtins.bool = ...,
+        others: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evicts", b"evicts", "granted", b"granted", "group", b"group", "id", b"id", "is_full", b"is_full", "others", b"others", "unit", b"unit"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SliceOrder: _TypeAlias = SliceOrder  # noqa: Y015
 
 @_typing.final
 class TransferOrder(_message.Message):

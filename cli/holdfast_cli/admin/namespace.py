@@ -116,6 +116,8 @@ def namespace_fields(namespace: Namespace) -> dict[str, Any]:
 def _policy_text(namespace: Namespace) -> str:
     budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
     words = [f"eviction {word(namespace, 'eviction')}", f"budget {budget}", f"{namespace.replicas} replicas"]
+    if namespace.limits.bytes:  # it takes the place of the budget
+        words.remove(f"budget {budget}")
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
@@ -179,7 +181,10 @@ def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | Non
 
 
 BUDGET = click.option(
-    "--budget", "budget_bytes", type=BYTES, help="Maximum size of the keys in one shard, such as 256MiB."
+    "--budget",
+    "budget_bytes",
+    type=BYTES,
+    help="Maximum size of the keys in one shard, such as 256MiB. --max-bytes takes its place.",
 )
 
 

@@ -117,7 +117,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     stored for this retry. Its outcome is UNSPECIFIED.
     """
     REASON_OUT_OF_SPACE: _Reason.ValueType  # 12
-    """The namespace has reached its memory budget and its policy forbids eviction."""
+    """The namespace has reached a limit or its budget and never evicts, or the write alone exceeds them."""
     REASON_DISK_FULL: _Reason.ValueType  # 13
     """The node's disk is full. It accepts no writes until space is freed."""
     REASON_DEADLINE: _Reason.ValueType  # 14
@@ -178,7 +178,7 @@ REASON_PREVIOUS_NOT_KEPT: Reason.ValueType  # 11
 stored for this retry. Its outcome is UNSPECIFIED.
 """
 REASON_OUT_OF_SPACE: Reason.ValueType  # 12
-"""The namespace has reached its memory budget and its policy forbids eviction."""
+"""The namespace has reached a limit or its budget and never evicts, or the write alone exceeds them."""
 REASON_DISK_FULL: Reason.ValueType  # 13
 """The node's disk is full. It accepts no writes until space is freed."""
 REASON_DEADLINE: Reason.ValueType  # 14

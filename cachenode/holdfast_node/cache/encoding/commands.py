@@ -37,7 +37,7 @@ from holdfast_node.cache.op import (
     Columns,
     Op,
 )
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, SealCommand, Target
 from holdfast_node.v1 import command_pb2 as stored
 
@@ -45,6 +45,8 @@ from holdfast_node.v1 import command_pb2 as stored
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
 RAISE_LEVEL, RESTORE_KEYS = 9, 10
+# Of a policy with a slice of its namespace's limits: feature level 4.
+SLICED_VERSION = 2
 VERSION = 1
 # The version of a BATCH for a hashed namespace.
 PLACED_VERSION = 2
@@ -164,7 +166,8 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     problem = policy.problem()
     if problem:
         raise ValueError(problem)
-    return _CONTAINER.pack(SET_POLICY, VERSION, stamp_ms) + policy_message(policy).SerializeToString()
+    version = SLICED_VERSION if any(policy.limit) else VERSION
+    return _CONTAINER.pack(SET_POLICY, version, stamp_ms) + policy_message(policy).SerializeToString()
 
 
 def encode_level(stamp_ms: int, level: int) -> bytes:
@@ -230,13 +233,22 @@ def policy_message(policy: Policy) -> stored.Policy:
         eviction=stored.Eviction.ValueType(policy.eviction),
         history_events=policy.history_events,
         history_bytes=policy.history_bytes,
+        limit_bytes=policy.limit.bytes,
+        limit_keys=policy.limit.keys,
+        slice_bytes=policy.slice.bytes,
+        slice_keys=policy.slice.keys,
     )
 
 
 def policy_of(message: stored.Policy) -> Policy:
     """Converts a policy from its stored form. Raises ValueError."""
     policy = Policy(
-        message.budget_bytes, Eviction(message.eviction), message.history_events, message.history_bytes
+        message.budget_bytes,
+        Eviction(message.eviction),
+        message.history_events,
+        message.history_bytes,
+        Size(message.limit_bytes, message.limit_keys),
+        Size(message.slice_bytes, message.slice_keys),
     )
     problem = policy.problem()
     if problem:
@@ -344,6 +356,7 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (EXPIRE, VERSION): _expire,
     (EVICT, VERSION): _evict,
     (SET_POLICY, VERSION): _set_policy,
+    (SET_POLICY, SLICED_VERSION): _set_policy,
     (SEAL, VERSION): _seal,
     (ABORT, VERSION): _abort,
     (UNSEAL, VERSION): _unseal,

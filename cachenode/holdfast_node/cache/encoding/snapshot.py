@@ -194,12 +194,14 @@ class Image:
         history it covers only where each line starts; the events follow from the log and the bounds.
         """
         facts = (
-            self.revision, self.stamp_ms, tuple(map(int, self.policy)), self.hand, self.oldest_revision,
+            self.revision, self.stamp_ms, tuple(map(int, self.policy[:4])), self.hand, self.oldest_revision,
             self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
         )  # fmt: skip
         digest = hashlib.sha256(repr(facts).encode())
         if self.level:  # at level 0 the digest is compared with that of release 0.1.0
             digest.update(b"level %d" % self.level)
+        if any(self.policy.limit):
+            digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
         for records in self._buckets_read():
             for part in _digest_parts(records):
                 digest.update(part)

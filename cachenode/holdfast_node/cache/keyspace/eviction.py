@@ -21,27 +21,45 @@ from collections.abc import Collection, Iterable
 from holdfast.errors import Reason
 
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.policy import BYTES, KEYS, LIMIT_FIELDS, NO_SIZE, Size
 from holdfast_node.cache.results import OpResult
-from holdfast_node.limits import BUDGET_OVERSHOOT
+from holdfast_node.limits import BUDGET_OVERSHOOT, SLICE_OVERSHOOT
 
 RECENCY_MAX = 3
 RECENCY_NEW = 1
-_BUSY_RETRY_MS = 20
+_BEHIND = OpResult(int(Reason.BUSY), message="eviction is behind the writes", retry_after_ms=20)
 # Recency is a part of the record, so changing it copies the value: a visit counts once more for each of
 # these.
 _LOOK_BYTES = 16 * 1024
 
 
-def make_room(space: Keyspace, growth: int, written_bytes: int, spared: Collection[bytes]) -> OpResult | None:
-    """Evicts keys until `growth` more bytes fit, in the revision of the write that needs them.
+def make_room(space: Keyspace, growth: Size, written: Size, spared: Collection[bytes]) -> OpResult | None:
+    """Evicts keys until `growth` fits, in the revision of the write that needs the room.
 
-    Call it only when they do not fit. `written_bytes` is what the written keys will count for; `spared` are
-    these keys, which are not evicted. Returns the refusal if the write is not possible; then nothing was
-    evicted.
+    `written` is what the written keys will count for; `spared` are these keys, which are not evicted. Returns
+    the refusal if the write is not possible; then nothing was evicted.
     """
-    policy = space.policy
-    budget = policy.budget_bytes
-    if not policy.eviction.evicts:
+    policy, buckets = space.policy, space.buckets
+    lacks_bytes = growth.bytes > 0 and buckets.byte_count + growth.bytes > policy.budget_bytes
+    lacks_keys = growth.keys > 0 < policy.limit.keys and buckets.key_count + growth.keys > policy.slice.keys
+    refusal = None
+    if lacks_keys:
+        refusal = _refusal_by_limit(space, KEYS, written.keys)
+    if lacks_bytes and refusal is None:
+        is_limited = policy.limit.bytes and policy.budget_bytes >= policy.slice.bytes
+        refusal = (
+            _refusal_by_limit(space, BYTES, written.bytes)
+            if is_limited
+            else _refusal_by_budget(space, written.bytes)
+        )
+    if refusal is None and (lacks_bytes or lacks_keys):
+        _turn_hand(space, growth, space.revision + 1, spared)
+    return refusal
+
+
+def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
+    budget = space.policy.budget_bytes
+    if not space.policy.eviction.evicts:
         return OpResult(
             int(Reason.OUT_OF_SPACE),
             message=f"the budget of {budget} bytes is used up, and the policy does not evict keys",
@@ -51,12 +69,23 @@ def make_room(space: Keyspace, growth: int, written_bytes: int, spared: Collecti
             int(Reason.OUT_OF_SPACE),
             message=f"a write of {written_bytes} bytes is larger than the budget of {budget} bytes",
         )
-    if space.buckets.byte_count > budget + budget // BUDGET_OVERSHOOT:
-        return OpResult(
-            int(Reason.BUSY), message="eviction is behind the writes", retry_after_ms=_BUSY_RETRY_MS
+    return _BEHIND if space.buckets.byte_count > budget + budget // BUDGET_OVERSHOOT else None
+
+
+def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | None:
+    """The state knows only its own use. In a namespace of several shards, slices/holder.py adds the rest."""
+    policy, name, used = space.policy, Size._fields[unit], space.used()[unit]
+    limit, granted = policy.limit[unit], policy.slice[unit]
+    if written > limit:
+        message = (
+            f"a write of {written} {name} is larger than the namespace's limit of {limit} {name}: raise it"
+            f" with `holdfast namespace set --max-{name}`"
         )
-    _turn_hand(space, budget - growth, space.revision + 1, spared)
-    return None
+        return OpResult(int(Reason.OUT_OF_SPACE), message=message)
+    if not policy.eviction.evicts or written > granted:
+        message = policy.refusal_text(unit, used)
+        return OpResult(int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit])
+    return _BEHIND if used > granted + granted // SLICE_OVERSHOOT else None
 
 
 def evict_entry(space: Keyspace, keys_max: int) -> None:
@@ -64,7 +93,7 @@ def evict_entry(space: Keyspace, keys_max: int) -> None:
     if not space.policy.eviction.evicts or not space.over_budget():
         return
     space.evicts_left = min(space.evicts_left, keys_max)
-    if _turn_hand(space, space.policy.budget_bytes, space.revision + 1, ()):
+    if _turn_hand(space, NO_SIZE, space.revision + 1, ()):
         space.revision += 1
 
 
@@ -80,14 +109,14 @@ def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:
             buckets.set(key, bytes((record[0] + 1,)) + record[1:])
 
 
-def _turn_hand(space: Keyspace, target_bytes: int, revision: int, spared: Collection[bytes]) -> int:
-    """Evicts until the keys take at most `target_bytes`, or the entry's allowance is used up.
+def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> int:
+    """Evicts until `growth` fits, or the entry's allowance is used up.
 
     Returns how many.
     """
     buckets = space.buckets
     before = space.evicts_left
-    while buckets.byte_count > target_bytes and space.evicts_left > 0 and space.visits_left > 0:
+    while space.over_budget(*growth) and space.evicts_left > 0 and space.visits_left > 0:
         keys = buckets.keys_from(space.hand)
         if not keys:
             if not space.hand:
@@ -105,6 +134,6 @@ def _turn_hand(space: Keyspace, target_bytes: int, revision: int, spared: Collec
                 else:
                     space.evict(key, revision, record)
             space.hand = key + b"\0"
-            if buckets.byte_count <= target_bytes or space.evicts_left <= 0 or space.visits_left <= 0:
+            if not space.over_budget(*growth) or space.evicts_left <= 0 or space.visits_left <= 0:
                 break
     return before - space.evicts_left

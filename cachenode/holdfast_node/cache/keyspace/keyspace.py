@@ -19,7 +19,7 @@ from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.expiry import Deadlines
 from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, History, change_of
 from holdfast_node.cache.keyspace.inherited_events import Change
-from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 _DEADLINE = struct.Struct("<Q")
@@ -119,6 +119,17 @@ class Keyspace:
         self.evicted_total += 1
         self.evicts_left -= 1
 
-    def over_budget(self) -> bool:
-        """Whether the keys take more bytes than the policy allows."""
-        return self.buckets.byte_count > self.policy.budget_bytes
+    def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
+        """Whether the keys, and so much more, exceed the budget or the slice of a limit on keys."""
+        buckets, policy = self.buckets, self.policy
+        return buckets.byte_count + more_bytes > policy.budget_bytes or (
+            policy.limit.keys > 0 and buckets.key_count + more_keys > policy.slice.keys
+        )
+
+    def used(self) -> Size:
+        return Size(self.buckets.byte_count, self.buckets.key_count)
+
+    def granted(self) -> Size:
+        """The slice of each limit; without a limit, what is used."""
+        parts = zip(self.policy.limit, self.policy.slice, self.used(), strict=True)
+        return Size(*(granted if limit else used for limit, granted, used in parts))

@@ -61,13 +61,15 @@ def size_limit(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     """The size above which a shard is split.
 
     A shard that never evicts is split before its budget is full and it refuses writes. One that evicts is
-    limited by its budget on purpose.
+    limited by its budget on purpose. Under a limit on the bytes of the namespace a split gains no room.
     """
     namespace = cluster.content.namespaces[shard.row.namespace]
     limit = cluster.planning.split_bytes
     if namespace.eviction.evicts:
         return limit
-    return min(limit, namespace.budget_bytes * 3 // 4, *_memory_sizes(cluster, shard))
+    if not namespace.limits.bytes:
+        limit = min(limit, namespace.budget_bytes * 3 // 4)
+    return min([limit, *_memory_sizes(cluster, shard)])
 
 
 def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]:

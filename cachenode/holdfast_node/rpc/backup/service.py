@@ -136,7 +136,8 @@ class BackupService:
             raise error(Reason.NOT_LEADER, f"this node does not lead group {entry.group}", leader=leader)
         # With another budget the shard could evict the keys. Writes in the queue would not be counted.
         policy, bound = self._core.policy_of(entry.namespace), shard.memory_bound
-        has_policy = self._core.epoch >= request.epoch and policy and state.policy == bound.applied_to(policy)
+        wanted = policy and shard.slices.sliced(bound.applied_to(policy))
+        has_policy = self._core.epoch >= request.epoch and state.policy == wanted
         if not has_policy or state.level < ACCESS_LEVEL or shard.figures().queue_operations:
             raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:

@@ -294,7 +294,10 @@ class PlacementAdmin:
         answer = await self._leader.propose(leading, command, request.dry_run)
         message = placement_convert.namespace_message(namespace, (), {})
         message.shards = len(command.shards)
-        return pb.CreateNamespaceResponse(namespace=message, explanation=answer.explanation)
+        notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
+        return pb.CreateNamespaceResponse(
+            namespace=message, explanation=". ".join([answer.explanation, *notes])
+        )
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
         _check_not_restoring(leading, request.name)
@@ -310,7 +313,9 @@ class PlacementAdmin:
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
         shards = leading.state.row(request.name)
         message = placement_convert.namespace_message(answer.namespace, shards, leading.loads.shards)
-        return pb.SetNamespaceResponse(namespace=message, explanation=answer.explanation)
+        notes = placement_convert.excess_notes(answer.namespace, message)
+        notes += placement_convert.budget_notes(message, request.budget_bytes)
+        return pb.SetNamespaceResponse(namespace=message, explanation=". ".join([answer.explanation, *notes]))
 
     async def _delete_namespace(self, leading: Leading, request: Any) -> Any:
         if request.confirm != request.name:

@@ -253,6 +253,27 @@ def namespace_message(
     )
 
 
+def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
+    """What happens to a namespace that holds more than its limits allow."""
+    then = (
+        "keys are evicted until it fits"
+        if namespace.eviction.evicts
+        else "no key is removed, and writes that add more are refused until it fits"
+    )
+    sizes = (("bytes", content.bytes, namespace.limits.bytes), ("keys", content.keys, namespace.limits.keys))
+    return [
+        f"It holds {used} {unit}, more than the limit of {limit}: {then}"
+        for unit, used, limit in sizes
+        if 0 < limit < used
+    ]
+
+
+def budget_notes(namespace: pb.Namespace, asked_budget: int) -> list[str]:
+    """Says so if the budget that was asked for has no effect."""
+    is_replaced = asked_budget and namespace.limits.bytes
+    return ["The budget of a shard has no effect while there is a limit on bytes"] if is_replaced else []
+
+
 def known_namespaces(spaces: Mapping[str, NamespaceMetadata], shards: ShardMap) -> list[pb.Namespace]:
     """The namespaces by one node's copy of the metadata, which has no sizes."""
     found = []

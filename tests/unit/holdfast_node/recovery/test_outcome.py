@@ -14,6 +14,7 @@ from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import policy_message
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.seal import Sealed, Target
+from holdfast_node.namespace_limits import Limits
 from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.cluster import Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
@@ -40,7 +41,7 @@ def held(entry, log=(1, 9), **facts):
 
 def survey(node, *replicas, shards=(shard(2),), epoch=1, members=NODES, budget=1000, **fields):  # noqa: B008
     nodes = tuple(NodeMetadata(number, f"h:{number}", "", "") for number in members)
-    spaces = (NamespaceMetadata("default", budget, 1, False),)
+    spaces = (NamespaceMetadata("default", budget, 1, False, limits=Limits(keys=budget)),)
     metadata = ClusterMetadata(ShardMap(epoch, shards), nodes, (1, 2, 3), spaces, 1, 3, 7)
     return pb.RecoverySurvey(
         node={"id": node, "address": f"h:{node}", "weight": 100},
@@ -141,6 +142,7 @@ def test_the_newest_rights_members_and_settings_count_whoever_has_them():
     state = new_cluster(outcome, ATTEMPT, 1).state
     assert (sorted(state.access.rows), state.access.version > JUMP) == (["enabled", "recovered"], True)
     assert (state.namespaces["default"].budget_bytes, state.namespaces["default"].replicas) == (5, 5)
+    assert state.namespaces["default"].limits == Limits(keys=5)
 
 
 def test_new_revisions_are_above_all_old_ones_if_the_clock_is_behind():

@@ -1,0 +1,61 @@
+"""Estimates what writes would add to a shard, before they are proposed. Changes nothing.
+
+The estimate errs on the large side: every condition is taken to hold, both branches of a transaction count,
+and nothing that is deleted or shrinks is subtracted. operations.py decides what a write really does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, INT64_MIN, PUT, Op
+from holdfast_node.cache.policy import Size
+from holdfast_node.limits import KEY_OVERHEAD_BYTES
+
+_LONGEST_NUMBER = b"%d" % INT64_MIN
+
+
+class Growth(NamedTuple):
+    """total: what all writes add. largest: the most that the keys of one write that grows will count for."""
+
+    total: Size
+    largest: Size
+
+
+def of(space: Keyspace, ops: Iterable[Op]) -> Growth:
+    """Deletes, touches and overwrites that are not longer add nothing."""
+    more_bytes = more_keys = most_bytes = most_keys = 0
+    for rows in _writes(ops):
+        written, before = 0, more_bytes
+        for key, value in rows:
+            size = len(key) + len(value) + KEY_OVERHEAD_BYTES
+            written += size
+            old = space.buckets.get(key)
+            more_bytes += size if old is None else max(0, len(value) + HEADER_BYTES - len(old))
+            more_keys += old is None
+        if more_bytes > before:
+            most_bytes, most_keys = max(most_bytes, written), max(most_keys, len(rows))
+    return Growth(Size(more_bytes, more_keys), Size(most_bytes, most_keys))
+
+
+def _writes(ops: Iterable[Op]) -> Iterator[list[tuple[bytes, bytes]]]:
+    """The keys and values of each write that takes effect as a whole."""
+    for op in ops:
+        if op.many is not None:
+            yield from ([row] for row in zip(op.many.keys, op.many.values, strict=True))
+        elif op.txn is not None:
+            yield _values(op.txn.then)
+            yield _values(op.txn.otherwise)
+        else:
+            yield _values((op,))
+
+
+def _values(steps: Iterable[Op]) -> list[tuple[bytes, bytes]]:
+    return [
+        (step.key, _LONGEST_NUMBER if step.kind == INCREMENT else step.value)
+        for step in steps
+        if step.kind in (PUT, COMPARE_AND_SET, INCREMENT)
+    ]

@@ -1,0 +1,133 @@
+"""Decides the slices of one limit of one namespace. Pure.
+
+Invariants:
+- A slice grows only by room that no shard holds or was promised. So the sum stays within the limit.
+- While the namespace has room, and if it never evicts, no shard is told to go below its use.
+- Slices change only when a shard asks, when they exceed the limit, or when much of it is unassigned: each
+  change is an entry in a shard's log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from holdfast_node.placement.policies.shares import divide
+
+UNASSIGNED_MAX = 8
+"""Once this fraction (1/n) of the limit belongs to no shard, it is spread over all."""
+
+
+class Claim(NamedTuple):
+    """What is known of one shard; see SliceReport in node_messages.proto.
+
+    Attributes:
+        promised: the slice of an order that it has not confirmed yet; None: there is none.
+        leads: it has a leader that can take orders.
+    """
+
+    used: int
+    granted: int
+    wanted: int = 0
+    needed: int = 0
+    is_idle: bool = False
+    promised: int | None = None
+    leads: bool = True
+
+    @property
+    def held(self) -> int:
+        """The most that it may use before its next report."""
+        return max(self.used, self.granted, self.promised or 0)
+
+    @property
+    def expected(self) -> int:
+        """What it will hold when it has followed its orders."""
+        return self.granted if self.promised is None else self.promised
+
+    @property
+    def demand(self) -> int:
+        return self.used + self.wanted
+
+
+class Grant(NamedTuple):
+    """A new slice; see SliceOrder in node_messages.proto."""
+
+    granted: int
+    evicts: bool = False
+    is_full: bool = False
+
+
+def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int, Grant]:
+    """The orders that are due, by group. evicts: the namespace does."""
+    unassigned = limit - sum(claim.held for claim in claims.values())
+    led = {group: claim for group, claim in claims.items() if claim.leads}
+    limit = max(0, limit - sum(claim.held for claim in claims.values() if not claim.leads))
+    ready = [group for group, claim in led.items() if claim.promised is None]
+    if unassigned >= 0 and not any(claim.wanted for claim in led.values()):
+        parts = divide(unassigned, dict.fromkeys(ready, 0)) if unassigned * UNASSIGNED_MAX >= limit else {}
+        return {group: Grant(led[group].held + part) for group, part in parts.items() if part}
+
+    least = _evicting_shares(limit, led) if evicts else _kept_shares(limit, led)
+    targets = _with_spare(limit, least)
+    lack = (
+        sum(max(c.expected, targets[g] if c.wanted else min(c.used, targets[g])) for g, c in led.items())
+        - limit
+    )
+    orders: dict[int, int] = {}
+    for group in sorted(ready, key=lambda group: targets[group] - led[group].granted):
+        surplus = led[group].granted - targets[group]
+        if lack <= 0 or surplus <= 0:
+            break
+        orders[group] = targets[group]
+        lack -= surplus
+    for group in ready:
+        claim = led[group]
+        if claim.wanted and group not in orders:
+            more = max(0, min(targets[group] - claim.held, unassigned))
+            if claim.held + more >= least[group]:  # otherwise it waits until others have given up room
+                orders[group] = max(claim.granted, min(targets[group], claim.held + more))
+                unassigned -= more
+    return {
+        group: Grant(size, evicts and size < led[group].used, size < led[group].demand)
+        for group, size in orders.items()
+    }
+
+
+def _kept_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
+    """Each keeps what it uses. Wishes are met whole, one by one: equal parts may be too small for a value."""
+    shares = {group: claim.used for group, claim in claims.items()}
+    rest = max(0, limit - sum(shares.values()))
+    for group, claim in sorted(claims.items(), key=lambda item: (not item[1].needed, item[1].wanted)):
+        more = min(claim.wanted, rest)
+        shares[group] += more
+        rest -= more
+    return shares
+
+
+def _evicting_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
+    """First room for one value where a write waits, then fair shares for shards in use, then idle shards."""
+    shares = dict.fromkeys(claims, 0)
+    for group, claim in claims.items():
+        if min(claim.needed, claim.demand) <= limit:
+            shares[group] = min(claim.needed, claim.demand)
+            limit -= shares[group]
+    for is_idle in (False, True):
+        demands = {
+            group: claim.demand - shares[group]
+            for group, claim in claims.items()
+            if (claim.is_idle and not claim.wanted) == is_idle
+        }
+        for group, share in divide(min(limit, sum(demands.values())), demands).items():
+            shares[group] += share
+            limit -= share
+    return shares
+
+
+def _with_spare(limit: int, shares: Mapping[int, int]) -> dict[int, int]:
+    """Adds the rest of the limit: a quarter evenly, the most in proportion, as large shards grow most."""
+    total = sum(shares.values())
+    spare = max(0, limit - total)
+    return {
+        group: share + spare // (4 * len(shares)) + 3 * spare * share // (4 * max(1, total))
+        for group, share in shares.items()
+    }
