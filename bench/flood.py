@@ -23,6 +23,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import uvloop
+from holdfast._session.streams.frames import ROW_BYTES_MAX
 from holdfast._session.streams.stream import FRAME_OPERATIONS_MAX
 from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
@@ -51,6 +52,9 @@ class Asked:
     rate: float
     seconds: float
     timeout_ms: int
+    namespace: str = DEFAULT_NAMESPACE
+    value_bytes: int = VALUE_BYTES
+    keys: int = KEYS
 
     def text(self) -> str:
         return json.dumps(asdict(self))
@@ -76,7 +80,8 @@ class Stream:
         self._due: list[float] = []  # for each frame
         self._left: list[int] = []  # for each frame: operations without an answer
         self._oldest = 0  # the first frame with operations left
-        self._kind = b"v" * VALUE_BYTES, 0
+        self._kind = b"v" * asked.value_bytes, 0
+        self._as_columns = AS_COLUMNS and asked.value_bytes <= ROW_BYTES_MAX
         self._place = random.randrange(KEYS)
         self.in_flight = 0
         self.unsent = 0
@@ -92,22 +97,24 @@ class Stream:
         self._left.append(FRAME_OPERATIONS_MAX)
         not_after = int(time.time() * 1000) + self._asked.timeout_ms
         sequences = range(first, first + FRAME_OPERATIONS_MAX)
-        keys = [b"device/%012d" % ((self._place + n * STRIDE) % KEYS) for n in sequences]
-        if AS_COLUMNS:
+        keys = [b"device/%012d" % ((self._place + n * STRIDE) % self._asked.keys) for n in sequences]
+        if self._as_columns:
             kind = wire.put_many(keys, [self._kind] * len(keys), sequences, [not_after] * len(keys))
             parts = [wire.operation(first, b"", b"", kind)]
         else:
             tail, kind = wire.not_after(not_after), wire.encoded(self._kind)
             parts = [wire.operation(n, key, tail, kind) for n, key in zip(sequences, keys, strict=True)]
         answered_below = self._oldest * FRAME_OPERATIONS_MAX + 1
-        self.frames.send(wire.frame(DEFAULT_NAMESPACE, parts, b"", answered_below, self._asked.timeout_ms))
+        self.frames.send(
+            wire.frame(self._asked.namespace, parts, b"", answered_below, self._asked.timeout_ms)
+        )
         self.in_flight += FRAME_OPERATIONS_MAX
 
     def _take(self, answers: Any, now: float) -> None:
         answered, results = self._answered, answers.results
         frame = (results[0].sequence - 1) // FRAME_OPERATIONS_MAX
         after = now - self._due[frame]
-        rows = FRAME_OPERATIONS_MAX if AS_COLUMNS else 1
+        rows = FRAME_OPERATIONS_MAX if self._as_columns else 1
         self._left[frame] -= rows * len(results)
         failed = [result.error.reason for result in results if result.HasField("error")] * rows
         failed += [problem.reason for problem in results[0].many.errors]

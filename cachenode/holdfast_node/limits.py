@@ -121,6 +121,10 @@ NODE_IN_FLIGHT_BYTES_MAX: Final = 256 * MIB
 # machine answers about this many in the time, so accepted operations are answered in time. Beyond it: BUSY,
 # without reading them.
 NODE_IN_FLIGHT_OPERATIONS_A_SECOND: Final = 16_384
+# A reserve comes on top of both, of this fraction (1/n). It is for namespaces that hold less than the second
+# fraction, so that one namespace does not lock the others out.
+RESERVE_PARTS: Final = 4
+LIGHT_TENANT_PARTS: Final = 16
 SESSION_ID_BYTES: Final = 16
 CLIENT_NAME_BYTES_MAX: Final = 128
 TIMEOUT_MS_DEFAULT: Final = 5_000
@@ -137,6 +141,8 @@ WAIT_SHARE: Final = 0.75
 # A response is sent when it has reached this size. Together with the largest scan page it stays below the 4
 # MiB that gRPC clients accept by default.
 RESPONSE_BYTES: Final = MIB
+# The same while several namespaces are active, so that encoding one does not hold up the others.
+SHARED_RESPONSE_BYTES: Final = 128 * KIB
 # A response up to this size is sent without waiting for room. This is the smallest window of an HTTP/2
 # stream, so it leaves immediately, even to a client that does not read.
 RESPONSE_FREE_BYTES: Final = 64 * KIB

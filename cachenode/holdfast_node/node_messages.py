@@ -1,7 +1,7 @@
 """Messages that nodes exchange beside Raft, as plain values, and their encoding.
 
 - Reports: from every node to the nodes of the placement group.
-- Orders and cluster metadata: from the placement leader to every node.
+- Orders, slices and cluster metadata: from the placement leader to every node.
 - Reports of memory: between nodes that share a shard.
 - Polls for the access table, and their answers.
 
@@ -109,6 +109,32 @@ class MemoryReport(NamedTuple):
         )
 
 
+class Usage(NamedTuple):
+    """What the clients of the sending node want of a namespace; see node_messages.proto."""
+
+    namespace: str
+    operations_per_s: float = 0.0
+    bytes_per_s: float = 0.0
+    watches: int = 0
+    is_active: bool = True
+
+
+class RateSlice(NamedTuple):
+    """The receiving node's part of the limits of a namespace."""
+
+    namespace: str
+    operations_per_s: float = 0.0
+    bytes_per_s: float = 0.0
+    watches_elsewhere: int = 0
+
+
+class RateSlices(NamedTuple):
+    """The answer to a report with usage; see node_messages.proto."""
+
+    slices: tuple[RateSlice, ...]
+    active_elsewhere: tuple[str, ...] = ()
+
+
 class Report(NamedTuple):
     """What a node holds and how busy it is; see node_messages.proto."""
 
@@ -123,6 +149,7 @@ class Report(NamedTuple):
     spare_cpu_percent: int | None = None
     memory: MemoryReport = MemoryReport()
     slices: tuple[SliceReport, ...] = ()
+    usage: tuple[Usage, ...] = ()
 
 
 class SealOrder(NamedTuple):
@@ -292,7 +319,7 @@ Order = (
     | CreateOrder
     | StoreLevelOrder
 )
-NodeMessage = Report | MemoryReport | Order | ClusterMetadata | AccessPoll | AccessUpdate
+NodeMessage = Report | MemoryReport | Order | RateSlices | ClusterMetadata | AccessPoll | AccessUpdate
 
 
 class ReplicaDescriptor(NamedTuple):
@@ -324,7 +351,7 @@ def encode_descriptor(replica: ReplicaDescriptor) -> bytes:
     return message.SerializeToString()
 
 
-def _envelope(message: NodeMessage) -> pb.NodeMessage:
+def _envelope(message: NodeMessage) -> pb.NodeMessage:  # noqa: PLR0911 - one case a message
     if isinstance(message, Report):
         report = pb.Report(
             incarnation=message.incarnation,
@@ -337,6 +364,7 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
             spare_cpu_percent=message.spare_cpu_percent,
             memory=pb.MemoryReport(**message.memory._asdict()) if message.memory.limit_bytes else None,
             slices=(pb.SliceReport(**each._asdict()) for each in message.slices),
+            usage=(pb.Usage(**usage._asdict()) for usage in message.usage),
         )
         report.MergeFromString(_write_replicas(message.replicas))
         return pb.NodeMessage(report=report)
@@ -353,6 +381,9 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:
         return pb.NodeMessage(cluster_metadata=metadata)
     if isinstance(message, MemoryReport):
         return pb.NodeMessage(memory_report=pb.MemoryReport(**message._asdict()))
+    if isinstance(message, RateSlices):
+        slices = (pb.RateSlice(**each._asdict()) for each in message.slices)
+        return pb.NodeMessage(slices=pb.RateSlices(slices=slices, active_elsewhere=message.active_elsewhere))
     if isinstance(message, AccessPoll):
         return pb.NodeMessage(access_poll=pb.AccessPoll(**message._asdict()))
     if isinstance(message, AccessUpdate):
@@ -411,7 +442,7 @@ def _units(units: Units | None) -> types_pb2.Units | None:
 # ---- from bytes ----------------------------------------------------------------------------------------
 
 
-def decode(data: bytes) -> NodeMessage:
+def decode(data: bytes) -> NodeMessage:  # noqa: PLR0911 - one case a message
     """The message that the bytes encode. Raises UnreadableMessage."""
     try:
         envelope = pb.NodeMessage.FromString(data)
@@ -422,6 +453,9 @@ def decode(data: bytes) -> NodeMessage:
             return _read_memory(envelope.memory_report)
         if kind == "order":
             return _read_order(envelope.order)
+        if kind == "slices":
+            slices = tuple(_same(RateSlice, each) for each in envelope.slices.slices)
+            return RateSlices(slices, tuple(envelope.slices.active_elsewhere))
         if kind == "access_poll":
             return AccessPoll(envelope.access_poll.version, envelope.access_poll.stored)
         if kind == "access_update":
@@ -461,6 +495,8 @@ _FIELDS: dict[Any, attrgetter[tuple[Any, ...]]] = {
         TransferOrder,
         NodeMetadata,
         NamespaceMetadata,
+        Usage,
+        RateSlice,
     )
 }
 """Reads all fields of a message in one call: a report holds hundreds of these messages."""
@@ -496,6 +532,7 @@ def _read_report(message: pb.Report) -> Report:
         message.spare_cpu_percent if message.HasField("spare_cpu_percent") else None,
         _read_memory(message.memory),
         slices=tuple(_same(SliceReport, each) for each in message.slices),
+        usage=tuple(_same(Usage, usage) for usage in message.usage),
     )
     for field in pb.Report.DESCRIPTOR.fields:
         if field.name != "replicas":

@@ -156,13 +156,21 @@ class NodeParts:
         self._follow_callers()
         self._core.metadata_listeners.add(self._follow_namespaces)
         self._follow_namespaces()
+        tenants, agent = self._context.tenants, self._core.agent
+        agent.usage, agent.take_slices, tenants.report_soon = (
+            tenants.usage,
+            tenants.take_slices,
+            agent.changed,
+        )
 
     def _follow_namespaces(self) -> None:
-        """Gives new namespaces their counters. A replica may be here before the news of its namespace."""
+        """Gives new namespaces their counters and limits. A replica may be here before the news of it."""
         namespaces = self._traffic.namespaces
         namespaces.follow(self._core.namespaces)
         for shard in self._core.local_replicas.shards.values():
             shard.traffic = namespaces.of(shard.entry.namespace)
+        limits = {name: space.limits for name, space in self._core.namespaces.items()}
+        self._context.tenants.follow(limits, len(self._core.metadata.nodes))
 
     def _make_context(self) -> NodeContext:
         return NodeContext(

@@ -203,7 +203,9 @@ class WatchSubscriptions:
             jitter=0.5,
             policy=retry.PERSISTENT,
         )
-        if isinstance(decision, retry.GiveUp):
+        # A part that has never begun would miss changes while it waits for a place.
+        is_new = part.point is None and part.seen is None and not part.in_snapshot
+        if isinstance(decision, retry.GiveUp) or (is_new and retry.is_of_limit(failure)):
             watch.fail(failure)
         elif self._has_moved(part, watch):
             part.attempts = part.tried = 0

@@ -106,6 +106,9 @@ class PlacementAgent:
         self._levels = levels
         self.memory = node_messages.MemoryReport()
         """Kept up to date by memory/keeper.py."""
+        self.usage: Callable[[], tuple[node_messages.Usage, ...]] = tuple
+        self.take_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
+        """These two are set by a process that has clients."""
         self.obeys = True
         """False during a recovery: orders are ignored."""
         self.plan_min = 0
@@ -146,7 +149,7 @@ class PlacementAgent:
 
     def _report(self) -> None:
         began = self._clock.monotonic()
-        self._send(self.report())
+        self._send(self.report()._replace(usage=self.usage()))
         self._rest = REPORT_REST * (self._clock.monotonic() - began)
 
     def _send(self, report: Report) -> None:
@@ -243,6 +246,8 @@ class PlacementAgent:
             self._receiver.receive_memory(sender, message)
         elif isinstance(message, ClusterMetadata):
             self._receiver.update_metadata(message)
+        elif isinstance(message, node_messages.RateSlices):
+            self.take_slices(message)
         elif isinstance(message, node_messages.AccessPoll | node_messages.AccessUpdate):
             self._receiver.receive_access(sender, message)
         elif self.obeys:

@@ -35,6 +35,7 @@ from holdfast_raft.platform.clock import Clock
 
 from holdfast_node import node_messages
 from holdfast_node.cache.seal import Target
+from holdfast_node.namespace_limits import NO_LIMITS
 from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata, Order, Report
 from holdfast_node.placement import plan_steps
 from holdfast_node.placement.cluster import Refusal
@@ -43,6 +44,7 @@ from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose
+from holdfast_node.placement.policies.rate_slices import slices_for
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.replica import PlacementReplica
 
@@ -62,6 +64,8 @@ POLICIES_SHARE = 20
 IDLE_POLICIES_SHARE = 1000
 IDLE_POLICIES_PAUSE_MAX = 5.0
 """As POLICIES_SHARE, and its limit in seconds, while a cluster without load stays exactly as it was."""
+USAGE_VALID = 1.2
+"""Seconds after which the slices of a silent node go to the others: two missed reports."""
 DOWN_AFTER = 2.0
 """Seconds without a report after which a node counts as down: four missed reports."""
 
@@ -132,11 +136,23 @@ class PlacementController:
     # ---- when to reconcile -----------------------------------------------------------------------------
 
     def receive_report(self, node: int, report: Report) -> None:
-        """Stores a node's report, and reconciles if it contains a change."""
+        """Stores a node's report, answers its usage, and reconciles if it contains a change."""
         before = self.last_reports.get(node)
         self.last_reports[node] = ReceivedReport(report, self._clock.monotonic())
         if self.leads and (before is None or _may_make_step_due(before.report, report)):
             self.reconcile()
+        if report.usage and self.leads:
+            self._send(node, self._rate_slices(node, report))
+
+    def _rate_slices(self, node: int, report: Report) -> node_messages.RateSlices:
+        since = self._clock.monotonic() - USAGE_VALID
+        usages = {number: last.report.usage for number, last in self.last_reports.items() if last.at > since}
+        spaces = self.replica.state.namespaces
+        return slices_for(
+            node,
+            usages | {node: report.usage},
+            lambda name: spaces[name].limits if name in spaces else NO_LIMITS,
+        )
 
     @property
     def leads(self) -> bool:

@@ -1,7 +1,7 @@
 """Decides which work a node accepts, which waits, and when the rest should return.
 
-Every frame and every unary operation passes `refusal`. Calls of devices take several operations each, so they
-first wait in a `Queue`, and are served in batches.
+Every frame and every unary operation passes `refusal`, and then the queue of its tenant (tenants/).
+Calls of devices take several operations each, so they first wait in a `Queue`, and are served in batches.
 
 Each refused caller gets a later time than the one before it, at the pace at which calls are served. So a
 fleet that arrives together returns as an even stream.
@@ -20,6 +20,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast_node import limits
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.tenants.tenants import Tenant
 
 BATCH_MAX: Final = 64
 FEW: Final = 8
@@ -45,22 +46,36 @@ BUSY_RETRY_MS: Final = 50
 BUSY_RETRY_MS_MAX: Final = 1000
 
 
-def refusal(context: NodeContext, size_bytes: int, operations: int, timeout_ms: int) -> HoldfastError | None:
-    """Why the node has no room for these operations. The caller counts accepted ones in `traffic`."""
+def refusal(
+    context: NodeContext, tenant: Tenant, size_bytes: int, operations: int, timeout_ms: int
+) -> HoldfastError | None:
+    """Why the node has no room for these operations. The caller passes accepted ones to `context.hold`."""
     traffic = context.traffic
     if not operations:
         return None
     # A timeout above the default does not raise the limit: a patient caller must not take the room of others.
     milliseconds = max(1000, min(timeout_ms or limits.TIMEOUT_MS_DEFAULT, limits.TIMEOUT_MS_DEFAULT))
     operations_max = limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND * milliseconds // 1000
-    if traffic.in_flight_bytes + size_bytes > limits.NODE_IN_FLIGHT_BYTES_MAX * context.buffers_share:
-        held = f"{int(limits.NODE_IN_FLIGHT_BYTES_MAX * context.buffers_share)} bytes"
+    bytes_max = int(limits.NODE_IN_FLIGHT_BYTES_MAX * context.buffers_share)
+    if traffic.in_flight_bytes + size_bytes > bytes_max:
+        held = f"{bytes_max} bytes"
     elif traffic.in_flight_operations + operations > operations_max:
         held = f"{traffic.in_flight_operations} operations"
     else:
         return None
+    most = limits.NODE_IN_FLIGHT_OPERATIONS_A_SECOND * limits.TIMEOUT_MS_DEFAULT // 1000
+    if _fits_reserve(tenant.held_bytes, traffic.in_flight_bytes, size_bytes, bytes_max) and _fits_reserve(
+        tenant.held_operations, traffic.in_flight_operations, operations, most
+    ):
+        return None
     message = f"the node holds {held} of unanswered requests"
     return error(Reason.BUSY, message, retry_after_ms=retry_after_ms(context))
+
+
+def _fits_reserve(own: int, of_all: int, more: int, room: int) -> bool:
+    """Whether a namespace that holds little may go beyond the room, which others have filled."""
+    is_light = own + more <= room // limits.LIGHT_TENANT_PARTS and own < of_all
+    return is_light and of_all + more <= room + room // limits.RESERVE_PARTS
 
 
 def stopped(context: NodeContext) -> HoldfastError | None:

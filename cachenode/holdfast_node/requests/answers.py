@@ -90,7 +90,8 @@ class Answers:
         """
         response, answered = pb.StreamResponse(), list[tuple[Any, int]]()
         has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
-        size = room = limits.RESPONSE_BYTES if has_room else self._free_bytes
+        full = limits.SHARED_RESPONSE_BYTES if self._context.tenants.is_shared else limits.RESPONSE_BYTES
+        size = room = full if has_room else self._free_bytes
         while room > 0 and (self._replies or (has_room and self._large)):
             has_waited = has_room and bool(self._large)
             reply = self._large[0][0] if has_waited else self._replies[0]

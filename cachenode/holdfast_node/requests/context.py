@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
 from holdfast.token import FIRST_INCARNATION
 from holdfast.units import HASH_BYTES
 
@@ -18,6 +20,8 @@ from holdfast_node.placement.cluster import START_OR_RECOVER
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
+from holdfast_node.tenants.tenants import Tenant, Tenants
+from holdfast_node.tenants.watches import Watches
 
 FORMING_S = 2.0
 """How long a request waits for the first election of a new cluster."""
@@ -43,6 +47,7 @@ class NodeContext:
         direct_address: where clients reach the direct path; empty: it is off.
         unsent: the memory of responses.
         buffers_share: of the usual limit on unanswered requests; below 1 while memory is short.
+        tenants: how the namespaces share this node.
     """
 
     cluster_id: str
@@ -61,7 +66,40 @@ class NodeContext:
     direct_address: str = ""
     unsent: Unsent = field(default_factory=Unsent)
     buffers_share: float = 1.0
+    tenants: Tenants = field(init=False)
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def __post_init__(self) -> None:
+        self.tenants = Tenants(self.now, lambda name: self.routing.map.at(name, b"") is not None)
+
+    def check_watch(self, watches: Watches, namespace: str, *, resumes: bool) -> None:
+        """Raises BUSY if the namespace may not have another watch."""
+        shards = (
+            self.routing.map.overlapping(namespace, KeyRange(b"", b"")) if resumes and watches.limit else ()
+        )
+        if refusal := watches.refusal(len(shards)):
+            self.count_refusal(namespace, refusal)
+            raise refusal
+
+    @contextlib.asynccontextmanager
+    async def counted_watch(self, namespace: str, *, resumes: bool) -> AsyncIterator[None]:
+        """Counts a call as one watch of the namespace. Raises BUSY."""
+        watches = self.tenants.of(namespace).watches
+        await watches.wait_for_count()
+        self.check_watch(watches, namespace, resumes=resumes)
+        watches.open()
+        try:
+            yield
+        finally:
+            watches.close()
+
+    def hold(self, tenant: Tenant, operations: int, size_bytes: int) -> None:
+        """Counts unanswered requests, for `admission.refusal`. Negative numbers release them."""
+        traffic = self.traffic
+        traffic.in_flight_operations += operations
+        traffic.in_flight_bytes += size_bytes
+        tenant.held_operations += operations
+        tenant.held_bytes += size_bytes
 
     def caller(self, credentials: Credentials) -> Caller:
         """The caller that has shown these credentials."""

@@ -46,12 +46,13 @@ class Batch:
 
     Attributes:
         began, deadline: monotonic seconds.
+        earlier: of a batch that runs in pieces: the latest writes of each shard. Later reads wait for them.
         reply: receives the replies, possibly before `Executor.run` returns.
     """
 
     __slots__ = (
-        "_decoded_token", "answered_below", "began", "caller", "deadline", "namespace", "reply", "session",
-        "tag", "token",
+        "_decoded_token", "answered_below", "began", "caller", "deadline", "earlier", "namespace", "reply",
+        "session", "tag", "token",
     )  # fmt: skip
 
     def __init__(
@@ -76,6 +77,7 @@ class Batch:
         self.token = token
         self.answered_below = answered_below
         self.tag = tag
+        self.earlier: dict[Shard, Write] | None = None
         self._decoded_token: Token | None = None
 
     def decoded_token(self, context: NodeContext) -> Token:
@@ -240,13 +242,18 @@ class Executor:
         return shard
 
     def _start(self, batch: Batch, part: _Part) -> None:
+        earlier = batch.earlier.get(part.shard) if batch.earlier else None
         if part.ops:
             owed = self._set_aside(batch, part) if any(map(answers_values, part.ops)) else 0
             writes = self._write(batch, part, owed) if part.ops else None
+            if batch.earlier is not None:
+                if writes is not None and not writes.settled:
+                    batch.earlier[part.shard] = writes
+                writes = batch.earlier.get(part.shard)
             for how, ops in part.after.items():
                 self._read(batch, part.shard, how, ops, writes)
         for how, ops in part.reads.items():
-            self._read(batch, part.shard, how, ops, None)
+            self._read(batch, part.shard, how, ops, earlier)
 
     def _set_aside(self, batch: Batch, part: _Part) -> int:
         """Reserves memory for the values that writes will return, and refuses writes for which there is none.

@@ -12,6 +12,8 @@ Invariants:
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
   unknown outcome.
 - Only operations of the same caller share a batch.
+- A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
+  this node, wherever it is carried out.
 """
 
 from __future__ import annotations
@@ -42,7 +44,8 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.peer_links import PeerLinks
-from holdfast_node.requests.request import Answered, Asked, Request, RequestBatch
+from holdfast_node.requests.queued import returned_bytes
+from holdfast_node.requests.request import Answered, Asked, QueuedRequest, Request, RequestBatch
 from holdfast_node.shard.answer_size import answers_values
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.shard import Shard
@@ -55,6 +58,8 @@ BATCH_BYTES: Final = limits.MIB
 TURN_RESPONSES: Final = 8
 """Of up to 1 MiB each. A turn must answer more calls than it reads, or everybody waits behind a flood."""
 RESTAMPS_MAX: Final = 2
+REFUSAL_S: Final = 100e-6
+"""About what a refused call costs the node, from its first byte to its status."""
 TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
 LOCAL: Final = ""
@@ -126,16 +131,48 @@ class Gateway:
             messages.token_of(asked.token, context.cluster_id, context.incarnation)
         request.size_bytes = size = len(request.data) + len(asked.token)
         request.rows = rows = 1 if request.op.many is None else len(request.op.many.keys)
-        if refusal := admission.refusal(context, size, rows, int(1000 * (call.deadline - call.began))):
+        request.tenant = tenant = context.tenants.of(asked.namespace)
+        if refusal := admission.refusal(
+            context, tenant, size, rows, int(1000 * (call.deadline - call.began))
+        ):
             raise refusal
-        self._attempt(request)
-        context.traffic.in_flight_bytes += size
-        context.traffic.in_flight_operations += rows
+        if is_queued := tenant.queue.is_needed and not call.is_forwarded:
+            self._executor.check(call.caller, asked.namespace, request.op)
+        else:
+            self._attempt(request)
+        context.hold(tenant, rows, size)
         if not (asked.session or request.op.level):
             self._under_way[request.op.sequence] = None
         request.deadline = (math.floor(call.deadline / TIMER_S) + 1.2) * TIMER_S
         self._deadlines.add(request)
+        if is_queued:
+            work = QueuedRequest(request, context.now(), self._attempt_first, self._refuse_later)
+            tenant.queue.enter(work, may_go_first=True)
         return request
+
+    def _attempt_first(self, request: Request) -> None:
+        """The queue may call this during `submit`, which must not end the request."""
+        try:
+            if request.call.is_over or request.units != self._context.routing.hashed_by(
+                request.asked.namespace
+            ):
+                self._loop.call_soon(self._retry, request)
+            else:
+                self._attempt(request)
+        except HoldfastError as problem:
+            self._attempts_of(request).note(problem.with_traceback(None))
+            self._loop.call_soon(self._end_refused, request)
+
+    def _refuse_later(self, request: Request, refusal: HoldfastError) -> None:
+        """The delay slows down a caller that ignores refusals."""
+        self._attempts_of(request).note(refusal)
+        now, rest_until = self._context.now(), request.tenant.queue.rest_until(request.rows * REFUSAL_S)
+        delay_s = min(rest_until - now, (request.call.deadline - now) / 2)
+        self._loop.call_later(delay_s, self._end_refused, request)
+
+    def _end_refused(self, request: Request) -> None:
+        if not request.is_over:
+            self._give_up(request)
 
     def cancel(self, request: Request) -> None:
         """Ends a request without an answer. A write may still be applied. Idempotent."""
@@ -143,9 +180,9 @@ class Gateway:
             request.is_over = True
             request.batch = None
             self._deadlines.discard(request)
-            traffic = self._context.traffic
-            traffic.in_flight_bytes -= request.size_bytes
-            traffic.in_flight_operations -= request.rows
+            self._context.hold(request.tenant, -request.rows, -request.size_bytes)
+            if request.piece is not None:
+                request.tenant.queue.end(request.piece)
             if not request.asked.session:
                 self._under_way.pop(request.op.sequence, None)
 
@@ -342,6 +379,8 @@ class Gateway:
             elif is_large and (refusal := self._hold(request, batch, result.ByteSize())):
                 self._failed(request, batch, refusal)
             else:
+                if request.piece is not None and request.tenant.rates.bytes is not None:
+                    request.tenant.rates.charge_answer(returned_bytes((result,)), self._context.now())
                 self.cancel(request)
                 request.done(Answered(answers, result))
 

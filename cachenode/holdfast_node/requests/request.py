@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from holdfast._shared.retry import Attempts
@@ -14,6 +14,10 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.op import Op
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.executor import Batch
+from holdfast_node.requests.queued import upkeep_of
+from holdfast_node.tenants.queue import Piece, Work
+from holdfast_node.tenants.rates import Upkeep
+from holdfast_node.tenants.tenants import Tenant
 
 
 class Asked(NamedTuple):
@@ -49,6 +53,7 @@ class Request:
 
     Attributes:
         data, op, units: the operation as it is sent, as it is decoded, and what it was decoded with.
+        tenant: of its namespace. piece: None unless it has been started by the tenant's queue.
         batch: of the present attempt; None between attempts.
         deadline: of the timer, a little after that of the call.
         attempts, tried, hint, moved_to: what its failed attempts have taught.
@@ -68,9 +73,11 @@ class Request:
         "is_over",
         "moved_to",
         "op",
+        "piece",
         "restamps",
         "rows",
         "size_bytes",
+        "tenant",
         "tried",
         "units",
     )
@@ -78,6 +85,7 @@ class Request:
     op: Op
     units: Units | None
     entry: MapEntry
+    tenant: Tenant
     rows: int
     size_bytes: int
     deadline: float
@@ -94,6 +102,7 @@ class Request:
         self.done = done
         self._expire = expire
         self.is_over = False
+        self.piece: Piece | None = None
         self.batch: RequestBatch | None = None
         self.attempts: Attempts | None = None
         self.tried: tuple[str, ...] = ()  # addresses, in this round
@@ -103,6 +112,39 @@ class Request:
 
     def late(self) -> None:
         self._expire(self)
+
+
+class QueuedRequest(Work):
+    """A request that waits in the queue of its tenant, for its first attempt or its refusal."""
+
+    def __init__(
+        self,
+        request: Request,
+        now: float,
+        attempt: Callable[[Request], None],
+        refuse: Callable[[Request, HoldfastError], None],
+    ) -> None:
+        super().__init__(request.rows, request.size_bytes, now, request.call.deadline)
+        self._request, self._attempt, self._refuse = request, attempt, refuse
+        self._has_left = False
+
+    def is_over(self) -> bool:
+        return self._has_left or self._request.is_over
+
+    def upkeep(self) -> Upkeep | None:
+        return upkeep_of(self._request.asked.operation)
+
+    def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:  # noqa: ARG002 - it is one operation
+        return (self._request.op,)
+
+    def start(self, piece: Piece) -> None:
+        self._has_left, self._request.piece = True, piece
+        self._attempt(self._request)
+
+    def refuse(self, problem: HoldfastError) -> int:
+        self._has_left = True
+        self._refuse(self._request, problem)
+        return self._request.rows
 
 
 class RequestBatch(Batch):

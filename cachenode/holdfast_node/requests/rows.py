@@ -22,11 +22,12 @@ def take_apart(
             if is_mixed or (
                 context.gate.enabled and batch.caller.lacks(namespace, op, context.key_offset(namespace))
             ):
-                data[at : at + 1], has_changed = _rows(data[at]), True
+                data[at : at + 1], has_changed = rows_of(data[at]), True
     return has_changed
 
 
-def _rows(data: bytes) -> list[bytes]:
+def rows_of(data: bytes) -> list[bytes]:
+    """Each row of a valid PutMany as one of its own."""
     many = pb.Operation.FromString(data).put_many
     columns = {field.name: values for field, values in many.ListFields()}
     return [

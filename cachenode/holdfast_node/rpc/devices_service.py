@@ -52,8 +52,8 @@ class DevicesService:
         self._context, self._core = context, core
         self._shared = Shared(context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock())
         self._signals = Signals(context, forwarder)
-        # Two queues, so that a returning fleet does not hold up its operators.
-        self._of_devices, self._of_others = Queue(context.now), Queue(context.now)
+        # Two queues for each namespace, so that a returning fleet holds up neither its operators nor others.
+        self._queues: defaultdict[tuple[str, bool], Queue] = defaultdict(partial(Queue, context.now))
         self._behind_locks = 0
         self._tasks: dict[Ticket, asyncio.Task[None]] = {}
         self._locks: defaultdict[tuple[str, str], _DeviceLock] = defaultdict(_DeviceLock)
@@ -100,13 +100,16 @@ class DevicesService:
 
     def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
         is_device = self._check(call.caller, method, request)
-        queue = self._of_devices if is_device or method == "Sync" else self._of_others
+        queue = self._queue(request.namespace, of_devices=is_device or method == "Sync")
         ticket = Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done))
         try:
             queue.enter(ticket)
         except HoldfastError as refusal:
             self._context.count_refusal(request.namespace, refusal)
             raise
+
+    def _queue(self, namespace: str, *, of_devices: bool) -> Queue:
+        return self._queues[namespace if namespace in self._core.namespaces else "", of_devices]
 
     def _start(
         self,
@@ -174,6 +177,12 @@ class DevicesService:
 
     async def _watch(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         await self._context.formed()
+        self._check(call.caller, "Watch", request)
+        # Every device names a point, so none counts as resuming. It stays open through a split.
+        async with self._context.counted_watch(request.namespace, resumes=False):
+            await self._follow(request, call)
+
+    async def _follow(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         caller, signal, is_first = call.caller, Signal(), True
         refusals: list[HoldfastError] = []
 
@@ -193,7 +202,6 @@ class DevicesService:
                 await call.send(response)
             request.since, is_first = response.point, False
 
-        self._check(caller, "Watch", request)
         self._context.gate.listeners.add(check_again)
         self._context.traffic.watches += 1
         try:
@@ -214,12 +222,13 @@ class DevicesService:
             self._context.gate.listeners.discard(check_again)
 
     async def _missed(self, watch: Call, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
+        queue = self._queue(request.namespace, of_devices=True)
         while True:
             turn: asyncio.Future[HoldfastError | None] = asyncio.get_running_loop().create_future()
             step = Call(watch.caller, self._context.now())
             ticket = Ticket(step, self._group_of(request), partial(_wake, turn))
             try:
-                self._of_devices.enter(ticket, reserves=is_first)
+                queue.enter(ticket, reserves=is_first)
                 if refusal := await turn:
                     raise refusal
                 self._check(watch.caller, "Watch", request)
@@ -230,7 +239,7 @@ class DevicesService:
                 pause_s = min(busy.retry_after_ms / 1000, PAUSE_S_MAX)
             finally:
                 step.end()
-                self._of_devices.leave(ticket)
+                queue.leave(ticket)
             await asyncio.sleep(pause_s)
 
 

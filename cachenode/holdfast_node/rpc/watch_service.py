@@ -39,6 +39,7 @@ from holdfast_node.rpc.text import events_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
 from holdfast_node.shard.watcher import ReplayRoom, Watcher, WatchSlice
+from holdfast_node.tenants.watches import Watches
 
 # Unsent responses. Above this limit, no further requests of the client are read.
 ANSWERS_WAITING_MAX = 1000
@@ -62,7 +63,7 @@ class WatchService:
     async def watch(self, _: None, call: Call) -> None:
         """Serves one stream to its end."""
         await self._context.formed()
-        await WatchStream(self._context, call.caller, call.stream).run()
+        await WatchStream(self._context, call.caller, call.stream, counts=not call.caller.is_node).run()
 
     async def watch_prefix(self, request: pb.WatchPrefixRequest, call: Call) -> None:
         """Serves one call until it is cancelled or fails."""
@@ -71,18 +72,20 @@ class WatchService:
         async def serve_at(node: int, stream: Stream) -> None:
             if node == context.node:
                 caller = call.caller.cleared(request.namespace or DEFAULT_NAMESPACE)
-                await WatchStream(context, caller, stream).run()
+                await WatchStream(context, caller, stream, counts=False).run()
             else:
                 await relay(self._forwarder, context.address_of(node), stream)
 
         await context.formed()
-        await PrefixWatch(context, request, call, serve_at).run()
+        watch = PrefixWatch(context, request, call, serve_at)
+        async with context.counted_watch(request.namespace or DEFAULT_NAMESPACE, resumes=bool(request.point)):
+            await watch.run()
 
 
 class _Watch:
     """One watch of a stream. `watcher` is None until the hub has accepted it."""
 
-    __slots__ = ("has_text", "number", "scan", "shard", "watcher")
+    __slots__ = ("counted_in", "has_text", "number", "scan", "shard", "watcher")
 
     def __init__(self, number: int, shard: Shard, scan: Op, *, has_text: bool) -> None:
         """scan: needs the same rights. has_text: its events get text fields."""
@@ -91,12 +94,15 @@ class _Watch:
         self.shard = shard
         self.has_text = has_text
         self.watcher: Watcher | None = None
+        self.counted_in: Watches | None = None
 
 
 class WatchStream:
     """Serves one stream; `run` ends with it."""
 
-    def __init__(self, context: NodeContext, caller: Caller, stream: Stream) -> None:
+    def __init__(self, context: NodeContext, caller: Caller, stream: Stream, *, counts: bool) -> None:
+        """counts: its watches count against their limit. Those that a node opens for a call do not."""
+        self._counts = counts
         self._context = context
         self._stream = stream
         self._caller = caller
@@ -119,7 +125,7 @@ class WatchStream:
                 data = await self._stream.read()
                 if data is EOF:
                     break
-                self.take(data)
+                await self._take(data)
                 del data  # or an idle stream would keep its last request
                 while len(self._queue) > ANSWERS_WAITING_MAX:
                     await self._one_sent(writer)
@@ -141,7 +147,7 @@ class WatchStream:
 
     # ---- requests -------------------------------------------------------------------
 
-    def take(self, data: bytes) -> None:
+    async def _take(self, data: bytes) -> None:
         """Handles one request."""
         number = 0
         try:
@@ -150,7 +156,7 @@ class WatchStream:
             self._packed = self._packed or request.packed
             match request.WhichOneof("act"):
                 case "start":
-                    self._start(number, request.start)
+                    await self._start(number, request.start)
                 case "cancel":
                     watch = self._watches.get(number)
                     if watch is not None:
@@ -172,7 +178,7 @@ class WatchStream:
             if age_ms is not None and watcher is not None and watcher.live and not watcher.closed:
                 self._deliver(watch, WatchSlice([], 0, None, probe=probe, age_ms=age_ms))
 
-    def _start(self, number: int, start: pb.WatchStart) -> None:
+    def _check_room(self, number: int) -> None:
         if not number:
             raise messages.invalid("watch", "is required, at least 1")
         if number in self._watches:
@@ -182,9 +188,15 @@ class WatchStream:
             raise error(Reason.BUSY, message)
         if self._context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
+
+    async def _start(self, number: int, start: pb.WatchStart) -> None:
+        self._check_room(number)
         routing, namespace = self._context.routing, start.namespace or DEFAULT_NAMESPACE
         if self._context.gate.is_active:
             self._caller.enter(namespace)
+        counted_in = self._context.tenants.of(namespace).watches if self._counts else None
+        if counted_in is not None:
+            await counted_in.wait_for_count()
         places, among = convert.watch_range(start, routing.hashed_by(namespace))
         scan = Op(0, SCAN, b"", range=places, among=among)
         if self._context.gate.is_active:
@@ -194,6 +206,8 @@ class WatchStream:
             raise shard
         point = self._point_of(start, shard)
         watch = _Watch(number, shard, scan, has_text=start.text)
+        if counted_in is not None:
+            self._context.check_watch(counted_in, namespace, resumes=start.HasField("from"))
         watch.watcher = shard.hub.subscribe(
             places,
             lambda part: self._deliver(watch, part),
@@ -207,6 +221,9 @@ class WatchStream:
         )
         self._watches[number] = watch
         self._context.traffic.watches += 1
+        if counted_in is not None:
+            watch.counted_in = counted_in
+            counted_in.open()
 
     def _point_of(self, start: pb.WatchStart, shard: Shard) -> tuple[int, int] | None:
         """The point to resume from. A point of another cluster or incarnation counts as compacted."""
@@ -237,6 +254,8 @@ class WatchStream:
             return
         del self._watches[watch.number]
         self._context.traffic.watches -= 1
+        if watch.counted_in is not None:
+            watch.counted_in.close()
         if watch.watcher is not None:
             watch.shard.hub.cancel(watch.watcher)
         self._sent.set()

@@ -110,6 +110,7 @@ class NodeMessage(_message.Message):
     ACCESS_POLL_FIELD_NUMBER: _builtins.int
     ACCESS_UPDATE_FIELD_NUMBER: _builtins.int
     MEMORY_REPORT_FIELD_NUMBER: _builtins.int
+    SLICES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def report(self) -> Global___Report: ...
     @_builtins.property
@@ -122,6 +123,8 @@ class NodeMessage(_message.Message):
     def access_update(self) -> Global___AccessUpdate: ...
     @_builtins.property
     def memory_report(self) -> Global___MemoryReport: ...
+    @_builtins.property
+    def slices(self) -> Global___RateSlices: ...
     def __init__(
         self,
         *,
@@ -131,12 +134,13 @@ class NodeMessage(_message.Message):
         access_poll: Global___AccessPoll | None = ...,
         access_update: Global___AccessUpdate | None = ...,
         memory_report: Global___MemoryReport | None = ...,
+        slices: Global___RateSlices | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report", "slices", b"slices"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report", "slices", b"slices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update", "memory_report"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update", "memory_report", "slices"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -159,6 +163,7 @@ class Report(_message.Message):
     SPARE_CPU_PERCENT_FIELD_NUMBER: _builtins.int
     MEMORY_FIELD_NUMBER: _builtins.int
     SLICES_FIELD_NUMBER: _builtins.int
+    USAGE_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -184,6 +189,10 @@ class Report(_message.Message):
     def slices(self) -> _containers.RepeatedCompositeFieldContainer[Global___SliceReport]:
         """Level 4. For each replica of a namespace with several shards, and each of its limits on bytes and keys."""
 
+    @_builtins.property
+    def usage(self) -> _containers.RepeatedCompositeFieldContainer[Global___Usage]:
+        """The namespaces that its clients use. It needs no feature level either."""
+
     def __init__(
         self,
         *,
@@ -198,10 +207,11 @@ class Report(_message.Message):
         spare_cpu_percent: _builtins.int | None = ...,
         memory: Global___MemoryReport | None = ...,
         slices: _abc.Iterable[Global___SliceReport] | None = ...,
+        usage: _abc.Iterable[Global___Usage] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015
@@ -261,6 +271,103 @@ class MemoryReport(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MemoryReport: _TypeAlias = MemoryReport  # noqa: Y015
+
+@_typing.final
+class Usage(_message.Message):
+    """What the clients of one node want of a namespace. A figure is 0 if the namespace has no such limit."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    OPERATIONS_PER_S_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    WATCHES_FIELD_NUMBER: _builtins.int
+    IS_ACTIVE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    operations_per_s: _builtins.float
+    """What they would use without the limit."""
+    bytes_per_s: _builtins.float
+    watches: _builtins.int
+    """Open watches."""
+    is_active: _builtins.bool
+    """They have sent a request in the last seconds."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        operations_per_s: _builtins.float = ...,
+        bytes_per_s: _builtins.float = ...,
+        watches: _builtins.int = ...,
+        is_active: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_s", b"bytes_per_s", "is_active", b"is_active", "namespace", b"namespace", "operations_per_s", b"operations_per_s", "watches", b"watches"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Usage: _TypeAlias = Usage  # noqa: Y015
+
+@_typing.final
+class RateSlices(_message.Message):
+    """From the placement leader: the answer to a report that has `usage`. So older programs never get one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLICES_FIELD_NUMBER: _builtins.int
+    ACTIVE_ELSEWHERE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def slices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RateSlice]:
+        """For each namespace of that report that has a limit on a rate or on watches."""
+
+    @_builtins.property
+    def active_elsewhere(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The namespaces that are active on other nodes."""
+
+    def __init__(
+        self,
+        *,
+        slices: _abc.Iterable[Global___RateSlice] | None = ...,
+        active_elsewhere: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_elsewhere", b"active_elsewhere", "slices", b"slices"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RateSlices: _TypeAlias = RateSlices  # noqa: Y015
+
+@_typing.final
+class RateSlice(_message.Message):
+    """One node's part of the limits of a namespace."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    OPERATIONS_PER_S_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    WATCHES_ELSEWHERE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    operations_per_s: _builtins.float
+    bytes_per_s: _builtins.float
+    watches_elsewhere: _builtins.int
+    """Open on all other nodes together."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        operations_per_s: _builtins.float = ...,
+        bytes_per_s: _builtins.float = ...,
+        watches_elsewhere: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_s", b"bytes_per_s", "namespace", b"namespace", "operations_per_s", b"operations_per_s", "watches_elsewhere", b"watches_elsewhere"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RateSlice: _TypeAlias = RateSlice  # noqa: Y015
 
 @_typing.final
 class ReplicaReport(_message.Message):

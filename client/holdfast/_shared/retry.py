@@ -88,6 +88,7 @@ class FailedAttempt(NamedTuple):
         is_new_group: the group was discovered a moment ago. Some replicas may not be ready, and not all may
             know the leader.
         is_merging: BUSY because the shard may be about to merge, not because of load.
+        is_of_limit: BUSY by a limit of the namespace. The node paces such retries, so they cost no budget.
         node_is_behind: CROSS_SHARD or WRONG_SHARD from a node that knows only an earlier group than the
             client.
         in_first_round: at least one replica has never been asked during this call.
@@ -106,6 +107,7 @@ class FailedAttempt(NamedTuple):
     node_is_behind: bool = False
     in_first_round: bool = False
     silent_ms: float = 0.0
+    is_of_limit: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,7 +306,9 @@ def _by_reason(  # noqa: C901 - one case for each reason
             decision = RetryWithNewMap(wait)
         case Reason.BUSY if failure.is_merging:
             decision = RetrySameNode(asked_for or wait)
-        case Reason.BUSY if policy.waits_out_busy and (budget is None or budget.spend()):
+        case Reason.BUSY if policy.waits_out_busy and (
+            budget is None or failure.is_of_limit or budget.spend()
+        ):
             decision = RetrySameNode(max(wait, asked_for))
         # A defect would repeat itself. A retry is only useful to resolve an unknown outcome.
         case Reason.INTERNAL if _is_unknown_write(failure) and (budget is None or budget.spend()):
@@ -367,6 +371,7 @@ class Attempts:
             redirects=self._redirects,
             in_first_round=self._in_first_round,
             silent_ms=self._silent_ms,
+            is_of_limit=is_of_limit(failure),
             **facts,
         )
         return decide(
@@ -407,6 +412,11 @@ def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:
     """
     outcome = Outcome.UNKNOWN if sent and is_write else Outcome.REFUSED
     return error(Reason.STOPPED, f"connection lost: {why}", outcome=outcome)
+
+
+def is_of_limit(failure: HoldfastError) -> bool:
+    """Whether the namespace is at its limit of operations, bytes a second or watches."""
+    return failure.field in ("limits.operations_per_s", "limits.bytes_per_s", "limits.watches")
 
 
 def has_wrong_time(failure: HoldfastError) -> bool:

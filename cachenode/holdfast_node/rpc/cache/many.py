@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -31,8 +32,10 @@ from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import Answered, Request
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache.unary import Rows
+from holdfast_node.tenants.tenants import Tenant
 
 PASS_S: Final = 0.005
+SHARED_PASS_PARTS: Final = 10
 STEP_ROWS: Final = 64
 """After this many rows, the next call has its turn."""
 WAVE_ROWS_MIN: Final = 16
@@ -74,7 +77,8 @@ class Runner:
         self.context = context
         self.gateway = gateway
         self.header_of = header_of
-        self.pacer = Pacer(PASS_S)
+        self._pacer = Pacer(PASS_S)
+        self._shared_pacers: defaultdict[str, Pacer] = defaultdict(partial(Pacer, PASS_S / SHARED_PASS_PARTS))
 
     def start(self, rows: Rows, call: Call, answer: Answer, done: Done) -> None:
         """Starts a call. Raises HoldfastError. `done` is called once, unless the call ends first."""
@@ -85,10 +89,15 @@ class Runner:
             rows.size_bytes + rows.total * ROW_BYTES,
             int(1000 * (call.deadline - call.began)),
         )
-        if refusal := admission.refusal(context, size_bytes, rows.total, timeout_ms):
+        tenant = context.tenants.of(rows.namespace)
+        if refusal := admission.refusal(context, tenant, size_bytes, rows.total, timeout_ms):
             context.count_refusal(rows.namespace, refusal, rows.total)
             raise refusal
-        _Run(self, rows, call, answer, done).start(size_bytes)
+        _Run(self, tenant, rows, call, answer, done).start(size_bytes)
+
+    def pacer_of(self, tenant: Tenant) -> Pacer:
+        """While a node is shared, each namespace has a pacer of its own, with shorter passes."""
+        return self._shared_pacers[tenant.name] if tenant.is_shared else self._pacer
 
     def fill(self, response: Any, found: Sequence[Found], first_sequence: int = 0) -> Any:
         """Fills a GetManyResponse or PutManyResponse. first_sequence: of the caller's request id, or 0."""
@@ -129,9 +138,12 @@ def _size_of(row: Found) -> int:
 class _Run:
     """One call, from its admission to its response."""
 
-    def __init__(self, runner: Runner, rows: Rows, call: Call, answer: Answer, done: Done) -> None:
+    def __init__(
+        self, runner: Runner, tenant: Tenant, rows: Rows, call: Call, answer: Answer, done: Done
+    ) -> None:
         self._runner = runner
-        self._traffic = runner.context.traffic
+        self._tenant = tenant
+        self._hold = partial(runner.context.hold, tenant)
         self._rows = rows
         self._call = call
         self._answer = answer
@@ -147,8 +159,7 @@ class _Run:
 
     def start(self, size_bytes: int) -> None:
         self._own_bytes = size_bytes
-        self._traffic.in_flight_bytes += size_bytes
-        self._traffic.in_flight_operations += self._rows.total
+        self._hold(self._rows.total, size_bytes)
         self._wake()
         self._call.on_end(self._close)
 
@@ -161,8 +172,7 @@ class _Run:
         for request in self._under_way.values():
             self._runner.gateway.cancel(request)
         self._under_way, self._found = {}, []
-        self._traffic.in_flight_operations -= self._rows.total - self._next
-        self._traffic.in_flight_bytes -= self._own_bytes + self._results_bytes
+        self._hold(self._next - self._rows.total, -self._own_bytes - self._results_bytes)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -175,7 +185,7 @@ class _Run:
         self._stop_timer()
         if not self._is_queued:
             self._is_queued = True
-            self._runner.pacer.defer(self._step)
+            self._runner.pacer_of(self._tenant).defer(self._step)
 
     def _step(self) -> None:
         self._is_queued = False
@@ -201,7 +211,7 @@ class _Run:
         stop = min(self._wave_end, self._end)
         for at in range(self._next, min(stop, self._next + STEP_ROWS)):
             self._next += 1
-            self._traffic.in_flight_operations -= 1  # the gateway counts it from here
+            self._hold(-1, 0)  # the gateway counts it from here
             try:
                 asked = self._rows.asked(at)
                 self._under_way[at] = self._runner.gateway.submit(asked, self._call, partial(self._take, at))
@@ -225,7 +235,7 @@ class _Run:
 
     def _keep(self, at: int, row: Success) -> None:
         size_bytes, is_read = _size_of(row), self._rows.is_read
-        if is_read and (refusal := admission.refusal(self._runner.context, size_bytes, 1, 0)):
+        if is_read and (refusal := admission.refusal(self._runner.context, self._tenant, size_bytes, 1, 0)):
             self._found[at] = refusal
             return
         self._found[at] = row
@@ -239,4 +249,4 @@ class _Run:
 
     def _count(self, size_bytes: int) -> None:
         self._results_bytes += size_bytes
-        self._traffic.in_flight_bytes += size_bytes
+        self._hold(0, size_bytes)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from operator import attrgetter
@@ -84,7 +85,7 @@ class _PlainCalls(ABC):
         self._loop = asyncio.get_running_loop()
         # By namespace, by what else the rows of an operation share, and by caller.
         self._rows: dict[tuple[Any, Any, object], list[Row]] = {}
-        self._under_way = 0
+        self._under_way: Counter[str] = Counter()  # columns, by namespace
         self._latest: set[int] = set()  # the groups that owe an answer to the latest columns
         self._timer: asyncio.Handle | None = None
 
@@ -97,10 +98,17 @@ class _PlainCalls(ABC):
         """Starts the operation for the rows of one shard."""
 
     def _begin(self, shared: tuple[Any, Any, object], row: Row, general: General) -> None:
-        if self._timer is None:
+        if self._under_way and _namespace_of(shared[0]) not in self._under_way:
+            self._flush_soon(general)  # it does not wait for the columns of other namespaces
+        elif self._timer is None:
             later = partial(self._loop.call_later, COLLECT_S) if self._under_way else self._loop.call_soon
             self._timer = later(self._flush_when_due, general, self._context.now())
         self._rows[shared] = [row]
+
+    def _flush_soon(self, general: General) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_soon(self._flush, general)
 
     def _flush_when_due(self, general: General, since: float) -> None:
         now, shards = self._context.now(), len(self._latest)
@@ -117,16 +125,22 @@ class _PlainCalls(ABC):
             if len(rows) < ROWS_MIN or self._context.feature_level < COLUMNS_LEVEL:
                 _each(rows, general)
                 continue
-            namespace = (name if isinstance(name, str) else name.decode()) or DEFAULT_NAMESPACE
+            namespace = _namespace_of(name)
             for group, of_shard in self._by_shard(namespace, self._permitted(namespace, rows, general)):
-                for at in range(0, len(of_shard), ROWS_MAX):
+                rows_max = self._rows_max(namespace)
+                for at in range(0, len(of_shard), rows_max):
                     # Also a single row: as an operation of its own it would need another frame and entry.
-                    part = of_shard[at : at + ROWS_MAX]
+                    part = of_shard[at : at + rows_max]
                     if group:
                         self._ask(namespace, shared, group, part, general)
                     else:
                         _each(part, general)
         self._gateway.flush()
+
+    def _rows_max(self, namespace: str) -> int:
+        """Under a low limit, full columns would use up many seconds at once."""
+        rates = self._context.tenants.of(namespace).rates
+        return max(1, int(min(ROWS_MAX, rates.piece_max()[0]))) if rates.buckets else ROWS_MAX
 
     def _permitted(self, namespace: str, rows: list[Row], general: General) -> list[Row]:
         """The executor checks the rights. But its refusal would be recorded with the keys of all rows."""
@@ -164,11 +178,12 @@ class _PlainCalls(ABC):
 
         def ended(found: Answered | HoldfastError) -> None:
             together.end()
-            self._under_way -= 1
             owing.discard(group)
-            if self._timer is not None and not self._under_way:
-                self._timer.cancel()
-                self._timer = self._loop.call_soon(self._flush, general)
+            self._under_way[asked.namespace] -= 1
+            if not self._under_way[asked.namespace]:
+                del self._under_way[asked.namespace]
+                if self._timer is not None:
+                    self._flush_soon(general)
             if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
                 done(partial(self._go_on_unless_late, asked.namespace, found, general), found)
             else:
@@ -179,15 +194,19 @@ class _PlainCalls(ABC):
         except HoldfastError as refusal:
             done(general, refusal.with_traceback(None))
         else:
-            self._under_way += 1
+            self._under_way[asked.namespace] += 1
             owing.add(group)
 
     def _go_on_unless_late(
         self, namespace: str, problem: HoldfastError, general: General, data: bytes, call: Call
     ) -> None:
-        """An attempt that gets no answer would hide the cause, and leave a refused put in doubt."""
+        """An attempt that gets no answer would hide the cause, and leave a refused put in doubt.
+
+        A row that a limit has refused has had its wait.
+        """
         now = self._context.now()
-        if call.deadline - now >= min(LATE_S, LATE_SHARE * (now - call.began)):
+        has_time = call.deadline - now >= min(LATE_S, LATE_SHARE * (now - call.began))
+        if has_time and not retry.is_of_limit(problem):
             general(data, call)
         else:
             self._context.count_refusal(namespace, problem)
@@ -375,6 +394,10 @@ class PlainPuts(_PlainCalls):
                 call.on_end(partial(self._gateway.release, (name.sequence,)))
             if not call.is_over:
                 general(data + identity, call)
+
+
+def _namespace_of(name: str | bytes) -> str:
+    return (name if isinstance(name, str) else name.decode()) or DEFAULT_NAMESPACE
 
 
 def _is_valid(name: pb.RequestId) -> bool:

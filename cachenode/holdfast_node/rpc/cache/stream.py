@@ -9,12 +9,16 @@ Invariants:
 - A client has a limited number of unanswered frames; further frames are not read. Every operation ends by
   its deadline, so this wait ends.
 - A frame that the node has no room for is refused without being decoded.
+- While the queue of its tenant is needed, a frame goes through it (queued_frame.py). A stream is not read
+  while that queue is long, nor for a while after a refusal. It then sends pongs, as it would not see a ping.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import contextlib
+import math
+from collections.abc import Sequence
 from functools import lru_cache
 
 from holdfast._shared.network.direct import EOF
@@ -24,53 +28,31 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
+from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Batch, Executor, Reply
+from holdfast_node.requests.executor import Executor, Reply
+from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.rows import take_apart
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.cache.frame import Frame
+from holdfast_node.rpc.cache.queued_frame import QueuedFrame
+from holdfast_node.tenants.queue import WAITING_COST_MAX
+from holdfast_node.tenants.tenants import Tenant
 from holdfast_node.v1 import frame_pb2 as private
 
+PONG_EVERY_S = 0.08
+"""Less than the time after which the SDK pings."""
+# What a refused frame costs: to receive it, and to send the errors.
+REFUSAL_S, REFUSAL_S_PER_OPERATION, REFUSAL_S_PER_BYTE = 100e-6, 2e-6, 2e-9
 _PONG = pb.StreamResponse(pong=True).SerializeToString()
 _GOODBYE = pb.StreamResponse(goodbye=True).SerializeToString()
 # Cached, because every stream begins with the map.
 _map_message = lru_cache(maxsize=2)(map_message)
-
-
-class Frame(Batch):
-    """A frame with unanswered operations.
-
-    Attributes:
-        left: operations whose results have not been sent.
-        working: operations that have no result yet, each row of columns counted as one.
-    """
-
-    __slots__ = ("left", "size_bytes", "working")
-
-    def __init__(
-        self,
-        raw: private.RawStreamRequest,
-        caller: Caller,
-        session: bytes,
-        reply: Callable[[Reply], None],
-        now: float,
-    ) -> None:
-        super().__init__(
-            caller,
-            raw.namespace or DEFAULT_NAMESPACE,
-            raw.session or session,
-            reply,
-            began=now,
-            deadline=now + (raw.timeout_ms or limits.TIMEOUT_MS_DEFAULT) / 1000,
-            token=raw.token,
-            answered_below=raw.answered_below,
-            tag=raw.tag,
-        )
-        self.size_bytes = self.left = self.working = 0
 
 
 class CacheStream:
@@ -85,6 +67,10 @@ class CacheStream:
         self._session = b""
         self._window = limits.FRAMES_IN_FLIGHT_MAX
         self._open: set[Frame] = set()
+        self._queued: dict[Frame, QueuedFrame] = {}  # those of the open frames that have entered a queue
+        self._waiting: set[QueuedFrame] = set()  # those that are still in it
+        self._rest_until = 0.0
+        self._is_node = False
         self._notices: list[bytes] = []  # welcome, pong, goodbye: sent before the answers
         self._over = False
         self._is_sending = False
@@ -100,6 +86,8 @@ class CacheStream:
             while (data := await self._stream.read()) is not EOF:
                 self.take(data)
                 del data  # or an idle stream would keep its last frame
+                if self._waiting or self._rest_until:
+                    await self._hold_back(writer)
                 while len(self._open) >= self._window:
                     await self._one_finished(writer)
             while self._open or self._notices or self._is_sending:
@@ -108,6 +96,26 @@ class CacheStream:
             self._abandon()  # first, because the wait below may be cancelled
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
+
+    async def _hold_back(self, writer: asyncio.Task[None]) -> None:
+        """Waits until the queues have room for more frames of this stream, and its rest is over."""
+        now = self._context.now
+        pong_at = now() + PONG_EVERY_S
+        while (left_s := self._held_back_s()) > 0:
+            if now() >= pong_at:
+                self._notify(_PONG)
+                pong_at = now() + PONG_EVERY_S
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(max(0.001, min(left_s, pong_at - now()))):
+                    await self._one_finished(writer)
+        self._rest_until = 0.0
+
+    def _held_back_s(self) -> float:
+        if self._waiting and len(self._open) >= self._window:
+            return math.inf
+        if not self._is_node and any(work.queue.waiting_cost > WAITING_COST_MAX for work in self._waiting):
+            return math.inf
+        return self._rest_until - self._context.now()
 
     async def _one_finished(self, writer: asyncio.Task[None]) -> None:
         """Waits until a response has been sent. Raises the error of the writer if it has failed."""
@@ -135,23 +143,49 @@ class CacheStream:
         try:
             raw = convert.frame_of(data)
         except HoldfastError as problem:
-            self._refuse(self._frame(private.RawStreamRequest()), len(data), (), problem)
+            self._refuse(
+                self._frame(private.RawStreamRequest(), context.tenants.strangers), len(data), (), problem
+            )
             return
         if raw.ping and self._session:
             self._notify(_PONG)
-        refusal = (
-            convert.frame_problem(len(data), raw)
-            or self._greet(raw)
-            or admission.stopped(context)
-            or admission.refusal(context, len(data), len(raw.operations), raw.timeout_ms)
-        )
+        refusal = convert.frame_problem(len(data), raw) or self._greet(raw) or admission.stopped(context)
         if refusal is not None:
-            self._refuse(self._frame(raw), len(data), raw.operations, refusal)
+            self._refuse(self._frame(raw, context.tenants.strangers), len(data), raw.operations, refusal)
         elif raw.operations:
-            self._start(self._frame(raw), data, raw)
+            self._admit(self._frame(raw, self._tenant(raw.namespace or DEFAULT_NAMESPACE)), data, raw)
 
-    def _frame(self, raw: private.RawStreamRequest) -> Frame:
-        return Frame(raw, self._caller, self._session, self._queue, self._context.now())
+    def _tenant(self, namespace: str) -> Tenant:
+        context = self._context
+        if context.gate.enabled and not self._is_node and not any(self._caller.rights_to(namespace)):
+            return context.tenants.strangers
+        return context.tenants.of(namespace)
+
+    def _frame(self, raw: private.RawStreamRequest, tenant: Tenant) -> Frame:
+        return Frame(raw, tenant, self._caller, self._session, self._queue, self._context.now())
+
+    def _admit(self, frame: Frame, data: bytes, raw: private.RawStreamRequest) -> None:
+        context, tenant, operations = self._context, frame.tenant, raw.operations
+        queue = tenant.forwarded if self._is_node else tenant.queue
+        refusal = admission.refusal(context, tenant, len(data), len(operations), raw.timeout_ms)
+        if refusal is None and context.gate.is_active:
+            try:
+                frame.caller = self._caller.of_frame(raw.forwarded_for)
+            except HoldfastError as problem:
+                refusal = problem
+        if queue.is_needed and (refusal or tenant is context.tenants.strangers):
+            self._rest(tenant, len(operations), len(data))
+        if refusal is not None:
+            self._refuse(frame, len(data), operations, refusal)
+        elif queue.is_needed:
+            self._count(frame, len(data), len(operations))
+            frame.earlier = {}
+            work = self._queued[frame] = QueuedFrame(context, self, queue, frame, operations)
+            is_alone = len(operations) == 1 and not self._waiting
+            self._waiting.add(work)
+            queue.enter(work, may_go_first=is_alone)
+        else:
+            self._start(frame, data, raw)
 
     def _start(self, frame: Frame, data: bytes, raw: private.RawStreamRequest) -> None:
         context = self._context
@@ -164,20 +198,45 @@ class CacheStream:
         if rows > limits.FRAME_OPERATIONS_MAX:
             self._refuse(frame, len(data), raw.operations, convert.too_many_operations(rows))
             return
-        if context.gate.is_active:
-            try:
-                frame.caller = self._caller.of_frame(raw.forwarded_for)
-            except HoldfastError as problem:
-                self._refuse(frame, len(data), raw.operations, problem)
-                return
         # The rows that a node forwards are independent calls, so they may be refused as a whole.
         is_ordered = not self._caller.has_node_secret
         if rows > len(ops) and is_ordered and take_apart(context, frame, raw.operations, ops):
             ops = convert.operations_of(raw.SerializeToString(), raw, units)
         self._count(frame, len(data), len(ops))
         frame.working = rows
-        context.traffic.in_flight_operations += rows
+        context.hold(frame.tenant, rows, 0)
         self._executor.run(frame, raw.operations, ops)
+
+    def run_ops(self, frame: Frame, data: list[bytes], ops: list[Op | DecodeError]) -> None:
+        """Starts a piece of a queued frame."""
+        context, count = self._context, len(ops)
+        valid = [op for op in ops if isinstance(op, Op)]
+        rows = row_count(valid) + count - len(valid)
+        if rows > count and not self._caller.has_node_secret and take_apart(context, frame, data, ops):
+            ops = decode_each(data, context.routing.hashed_by(frame.namespace))
+            frame.left += len(ops) - count
+        frame.working += rows
+        context.hold(frame.tenant, rows, 0)
+        if stopped := admission.stopped(context):
+            frame.refuse_sequences(messages.sequences_of(data), stopped)
+        else:
+            self._executor.run(frame, data, ops)
+
+    def refuse_ops(self, frame: Frame, sequences: list[int], size_bytes: int, why: HoldfastError) -> None:
+        """Refuses a piece of a queued frame."""
+        self._rest(frame.tenant, len(sequences), size_bytes)
+        frame.refuse_sequences(sequences, why)
+
+    def has_left_queue(self, work: QueuedFrame) -> None:
+        """All its operations have started or were refused."""
+        self._waiting.discard(work)
+        self._fewer.set()
+
+    def _rest(self, tenant: Tenant, operations: int, size_bytes: int) -> None:
+        """The link of a node also carries other namespaces, so it is always read."""
+        if not self._is_node:
+            took_s = REFUSAL_S + operations * REFUSAL_S_PER_OPERATION + size_bytes * REFUSAL_S_PER_BYTE
+            self._rest_until = tenant.queue.rest_until(took_s)
 
     def _greet(self, raw: private.RawStreamRequest) -> HoldfastError | None:
         if self._session and not raw.hello:
@@ -200,7 +259,7 @@ class CacheStream:
         if closed := context.gate.closed(""):
             raise closed
         if self._caller.is_node:
-            self._window = limits.LINK_FRAMES_IN_FLIGHT_MAX
+            self._is_node, self._window = True, limits.LINK_FRAMES_IN_FLIGHT_MAX
         return pb.Welcome(
             cluster_id=context.cluster_id,
             node=context.node,
@@ -222,7 +281,7 @@ class CacheStream:
     def _count(self, frame: Frame, size_bytes: int, operations: int) -> None:
         frame.size_bytes, frame.left = size_bytes, operations
         self._open.add(frame)
-        self._context.traffic.in_flight_bytes += size_bytes
+        self._context.hold(frame.tenant, 0, size_bytes)
 
     def _refuse(
         self, frame: Frame, size_bytes: int, operations: Sequence[bytes], problem: HoldfastError
@@ -243,7 +302,7 @@ class CacheStream:
             return
         answered = min(row_count(reply.ops), reply.batch.working)  # 0: refused without decoding
         reply.batch.working -= answered
-        self._context.traffic.in_flight_operations -= answered
+        self._context.hold(reply.batch.tenant, -answered, 0)
         self._answers.add(reply)
 
     async def _write(self) -> None:
@@ -261,9 +320,13 @@ class CacheStream:
                 self._answers.release()
                 for frame, count in answered:
                     frame.left -= count
+                    if self._queued and frame in self._queued:
+                        self._queued[frame].answered()
                     if not frame.left:
                         self._finish(frame)
                 self._fewer.set()
+                if len(response) > limits.RESPONSE_FREE_BYTES and self._context.tenants.is_shared:
+                    await asyncio.sleep(0)
 
     def _next_response(self) -> tuple[bytes, list[tuple[Frame, int]]]:
         if self._notices:
@@ -271,22 +334,30 @@ class CacheStream:
         message, answered, _ = self._answers.take()
         if not answered:
             return b"", []
+        if self._queued and not self._is_node:
+            for answers, (frame, _) in zip(message.answers, answered, strict=True):
+                if frame.tenant.rates.bytes is not None:
+                    frame.tenant.rates.charge_answer(returned_bytes(answers.results), self._context.now())
         data = message.SerializeToString()
         self._answers.hold(len(data))
         return data, answered
 
     def _finish(self, frame: Frame) -> None:
         self._open.discard(frame)
-        traffic = self._context.traffic
-        traffic.in_flight_bytes -= frame.size_bytes
-        traffic.in_flight_operations -= frame.working  # rows of columns that were refused as a whole
-        traffic.frame_seconds.add(self._context.now() - frame.began)
+        if self._queued:
+            self._queued.pop(frame, None)
+        context = self._context
+        # `working`: rows of columns that were refused as a whole.
+        context.hold(frame.tenant, -frame.working, -frame.size_bytes)
+        context.traffic.frame_seconds.add(context.now() - frame.began)
 
     def _abandon(self) -> None:
         """Drops the unanswered frames after the client has disconnected."""
         self._over = True
         self._answers.close()
-        traffic = self._context.traffic
-        traffic.in_flight_bytes -= sum(frame.size_bytes for frame in self._open)
-        traffic.in_flight_operations -= sum(frame.working for frame in self._open)
-        self._open.clear()
+        for frame in self._open:
+            self._context.hold(frame.tenant, -frame.working, -frame.size_bytes)
+        for work in self._queued.values():
+            work.abandon()
+        for frames in (self._open, self._queued, self._waiting):
+            frames.clear()

@@ -108,6 +108,13 @@ def test_an_overloaded_cluster_is_asked_again_only_within_the_budget():
     assert isinstance(judge(Reason.BUSY, budget=budget), RetrySameNode)
 
 
+def test_waiting_for_a_limit_costs_no_budget():
+    """So a client with thousands of callers runs at the limit of its namespace."""
+    decision = judge(Reason.BUSY, budget=RetryBudget(capacity=0), is_of_limit=True, retry_after_ms=100)
+
+    assert decision == RetrySameNode(100)
+
+
 def test_following_hints_costs_no_budget():
     """What repairs the cause is free: a failover is not throttled."""
     budget = RetryBudget(capacity=0)

@@ -4,9 +4,12 @@ import asyncio
 
 import pytest
 from holdfast.errors import BusyError, Reason
+from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.requests import admission
 from holdfast_node.requests.admission import BATCH_MAX, Queue, Ticket
 from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.tenants.tenants import Tenant
 
 
 def enter(queue, *, group=0, timeout_s=120):
@@ -110,3 +113,15 @@ def test_a_stuck_shard_holds_up_only_one_batch(monkeypatch):
         await asyncio.wait_for(waiting, 20)
 
     asyncio.run(mixed())
+
+
+def test_a_namespace_that_has_filled_the_node_does_not_lock_out_another():
+    """Also not a hurried one, which has less room than the patient flood holds."""
+    context = NodeContext("test", 1, None, Traffic(), float, int, str)
+    flood, light = (Tenant(name, float, lambda: None) for name in ("flood", "light"))
+    while not admission.refusal(context, flood, 1000, 1000, 0):
+        context.hold(flood, 1000, 1000)
+
+    assert admission.refusal(context, light, 1000, 1000, 100) is None
+    context.hold(light, 5000, 5000)
+    assert admission.refusal(context, light, 1000, 1000, 100).reason is Reason.BUSY
