@@ -32,6 +32,7 @@ FEATURES: Final = {
         "a restore can replace the users of a running cluster",
         "the placement group has five replicas if there are five nodes",
         "limits for namespaces",
+        "eviction policies other than clock",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -47,6 +48,7 @@ RECOVERY_LEVEL: Final = 4
 MEMORY_REPORTS_LEVEL: Final = 4
 """Of the receiver's program. They are not stored, so the active level does not matter."""
 LIMITS_LEVEL: Final = 4
+EVICTION_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

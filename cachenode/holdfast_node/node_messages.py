@@ -263,6 +263,7 @@ class NamespaceMetadata(NamedTuple):
     unit_parts: int = 0
     unit_separator: bytes = b""
     limits: Limits = NO_LIMITS
+    eviction_policy: str = ""
 
     def fields(self) -> dict[str, Any]:
         """Its fields as protobuf messages take them."""

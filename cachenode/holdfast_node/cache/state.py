@@ -25,7 +25,8 @@ Source: Schneider, "Implementing fault-tolerant services using the state machine
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import NamedTuple, cast
 
 from holdfast.errors import Reason
@@ -37,9 +38,9 @@ from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Entry, Run
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
-from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
+from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
-from holdfast_node.cache.keyspace.inherited_events import Piece
+from holdfast_node.cache.keyspace.inherited_events import Change, Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import Columns, Op
 from holdfast_node.cache.overwrite import overwrites
@@ -65,7 +66,7 @@ class Record(NamedTuple):
 class State:
     """Everything that one shard keeps: keys, session table, history, policy and seal."""
 
-    __slots__ = ("_freezes", "_seal_state", "_sessions", "_space")
+    __slots__ = ("_freezes", "_seal_state", "_sessions", "_space", "on_changes")
 
     def __init__(self, policy: Policy | None = None) -> None:
         self._space = Keyspace(policy or Policy())
@@ -73,6 +74,8 @@ class State:
         self._seal_state = SealState()
         # The unreleased images. Buckets stay marked as FROZEN until the last one is released.
         self._freezes: list[Image] = []
+        self.on_changes: Callable[[list[Change]], None] | None = None
+        """Receives the changes of each entry while it is applied. It must not change the state."""
 
     @classmethod
     def restored(cls, builder: Builder) -> State:
@@ -158,11 +161,11 @@ class State:
         """The highest plan that was aborted in this log."""
         return self._seal_state.max_aborted_plan
 
-    def over_budget(self) -> bool:
-        """Whether an evict entry is needed."""
+    def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
+        """Whether keys must be evicted, now or if so much were added."""
         if self.sealed is not None:
             return False
-        return self._space.over_budget() and self._space.policy.eviction.evicts
+        return self._space.over_budget(more_bytes, more_keys) and self._space.policy.eviction.evicts
 
     def wants_touch(self) -> bool:
         """Whether samples of reads are needed, because eviction is near."""
@@ -254,10 +257,18 @@ class State:
         space = self._space
         space.begin_entry(opened.stamp_ms)
         self._sessions.forget_late(space.stamp_ms)
+        first_change = len(space.history.events)
         if opened.kind == commands.BATCH:
+            victims = opened.victims
+            if victims is not None:
+                eviction.evict_named(space, victims.before)
+                if victims.is_all:
+                    space.evicts_left = 0
             parts: Sequence[Sequence[Op | DecodeError] | Columns]
             parts = decoded if decoded is not None else commands.read_writes(entry, opened.runs, opened.units)
             results = [self._apply_run(run, ops) for run, ops in zip(opened.runs, parts, strict=True)]
+            if victims is not None:
+                eviction.evict_named(space, victims.after)
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)
         elif opened.restored is not None:
@@ -266,6 +277,9 @@ class State:
         else:
             self._apply_own(opened)
             results = []
+        if self.on_changes is not None:
+            events = space.history.events
+            self.on_changes(list(islice(reversed(events), len(events) - first_change))[::-1])
         space.end_entry()
         return results
 
@@ -386,6 +400,18 @@ class State:
             return None
         _, revision, deadline_ms = HEADER.unpack_from(record)
         return Record(record[HEADER_BYTES:], revision, deadline_ms)
+
+    def sizes_of(self, keys: Collection[bytes]) -> list[int]:
+        """What each key counts for against the budget; 0: it does not exist."""
+        return [
+            0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
+            for key, record in zip(keys, self._space.buckets.get_all(keys), strict=True)
+        ]
+
+    def records_at(self, key: bytes) -> tuple[Mapping[bytes, bytes], bytes | None]:
+        """The records of the bucket in which a key lies, and the start of the next one if there is any."""
+        buckets = self._space.buckets.buckets_from(key)
+        return next(buckets).records, next((bucket.start for bucket in buckets), None)
 
     def scan(
         self,

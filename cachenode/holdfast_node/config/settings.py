@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
+from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import NODE_MEMORY_BYTES_MIN
 from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
@@ -295,8 +296,9 @@ SETTINGS: tuple[Setting, ...] = (
         "namespaces[].eviction",
         str,
         "clock",
-        "What a full shard does: evict keys that were not used recently (clock), or refuse writes (noevict).",
-        choices=("clock", "noevict"),
+        "The policy by which a full shard evicts keys, or noevict to refuse writes. A cluster that starts"
+        " below feature level 4 uses clock in place of the other policies.",
+        choices=("clock", "noevict", *POLICIES),
     ),
     Setting(
         "namespaces[].strict_ttl",

@@ -12,7 +12,7 @@ Invariants:
 - A key is a victim at most once for each `add`, and never after `remove`.
 - While a policy has keys, repeated steps find a victim. No step takes time for the number of keys.
 
-shard/victims.py connects a policy to a shard.
+evictor.py connects a policy to a shard.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from holdfast_node.eviction.queues import Ghosts, Queues
 # A policy's time counts accesses. It advances this often while as many keys are added as the policy has.
 _TICKS = 128
 _READS_AN_ADD = 8
-_LONG_AGO, _START = 2, 1024
+_START = 1024
 _TIME_MAX = 2**31
-# Times are even. In a key's number the lowest bit says that its last access was a read.
+# Times are even. In a key's number the lowest bit says that it has been read.
 _READ = 1
 _PROBATION, _PROTECTED = 0, 1
 
@@ -54,7 +54,7 @@ class Lru:
         return self._now > _TIME_MAX
 
     def add(self, key: bytes, size: int) -> None:
-        """A new key was stored, which counts for `size` bytes."""
+        """A new key was stored, which counts for `size` bytes. A known one is ignored."""
         self._keys.push(_PROBATION, key, size, self._now, self._now)
         self._count(_READS_AN_ADD)
 
@@ -219,7 +219,7 @@ class Adaptive(Lru):
     def add(self, key: bytes, size: int) -> None:
         keys, now = self._keys, self._now
         if not self._capacity:  # there is room for all, but those that are never read will go first
-            keys.push(_PROTECTED, key, size, _LONG_AGO, _LONG_AGO)
+            keys.push(_PROTECTED, key, size, _time_of(0), _time_of(0))
         elif used := self._ghosts.take(key, now):
             keys.push(self._queue_on_return(key, size, used), key, size, now, now)
         else:
@@ -229,11 +229,12 @@ class Adaptive(Lru):
 
     def adopt(self, key: bytes, size: int, age: float) -> None:
         self._keys.push(_PROTECTED, key, size, _time_of(age), _time_of(age))
+        self._has_grown = True
 
     def overwrite(self, keys: Sequence[bytes]) -> None:
         """Does not end a probation: loaders write a marker first, and then the value."""
         self._count(len(keys))
-        self._keys.set(keys, self._now)
+        self._keys.set_but_lowest_bit(keys, self._now)
 
     def step(self) -> bytes | None:
         keys = self._keys
@@ -249,7 +250,8 @@ class Adaptive(Lru):
             return None
         key, size, rank, number = found
         if number > rank:
-            keys.push(_PROTECTED if number & _READ else queue, key, size, number, number)
+            is_proven = number & _READ or (queue == _PROTECTED and rank >= _START)
+            keys.push(_PROTECTED if is_proven else _PROBATION, key, size, number, number)
             return None
         self._ghosts.add(key, number, int(self._GHOSTS * keys.count))
         self._margins[queue].add(key, number, int(self._MARGIN * keys.count))
@@ -273,7 +275,7 @@ class Adaptive(Lru):
 
 def _time_of(age: float) -> int:
     """The time of a write before the policy's start."""
-    return max(_LONG_AGO, _START - 2 - 2 * int(age * _TICKS))
+    return max(2, _START - 2 - 2 * int(age * _TICKS))
 
 
 DEFAULT: Final = "adaptive"

@@ -75,6 +75,13 @@ class Queues:
             if not at % width:
                 group[at + _NUMBER_AT : at + width] = packed
 
+    def set_but_lowest_bit(self, keys: Iterable[bytes], even: int) -> None:
+        """As `set`, but each key keeps the lowest bit of its number."""
+        packed = self._number.pack(even), self._number.pack(even + 1)
+        for group, at in map(self._find, keys):
+            if at >= 0:
+                group[at + _NUMBER_AT : at + self._width] = packed[group[at + _NUMBER_AT] & 1]
+
     def resize(self, key: bytes, size: int) -> None:
         """Changes the size of a key, if it is known."""
         group, at = self._find(key)
@@ -207,4 +214,5 @@ class Ghosts:
         if not cell or (cell ^ hashed) > self._TIME_MASK:
             return 0
         self._cells[at] = 0
-        return max(0, now - ((now - cell) & self._TIME_MASK))
+        age: int = (now - cell) & self._TIME_MASK
+        return max(0, now - age)

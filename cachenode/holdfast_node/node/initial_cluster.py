@@ -11,7 +11,8 @@ from holdfast.shardmap import ShardMap
 
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
-from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.eviction.policies import POLICIES
+from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL
 from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
@@ -40,21 +41,37 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
     nodes = tuple(NodeMetadata(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes)
     spaces = tuple(
         NamespaceMetadata(
-            entry.name,
-            entry.budget_bytes,
-            int(Eviction[entry.eviction.upper()]),
-            entry.strict_ttl,
-            limits=entry.limits,
+            space.name,
+            space.budget_bytes,
+            int(space.eviction),
+            space.strict_ttl,
+            limits=space.limits,
+            eviction_policy=space.eviction_policy,
         )
-        for entry in config.namespaces
+        for space in _namespaces(config, level)
     )
     metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
     first = bootstrap(config)._replace(
+        namespaces=_namespaces(config, level),
         level=level,
         incarnation=incarnation if level else 0,
         awaits_restore=config.restore and level >= ACCESS_LEVEL,
     )
     return InitialCluster(metadata, first)
+
+
+def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
+    return tuple(
+        Namespace(
+            entry.name,
+            entry.budget_bytes,
+            Eviction.NOEVICT if entry.eviction == "noevict" else Eviction.CLOCK,
+            entry.strict_ttl,
+            limits=entry.limits,
+            eviction_policy=entry.eviction if entry.eviction in POLICIES and level >= EVICTION_LEVEL else "",
+        )
+        for entry in config.namespaces
+    )
 
 
 def bootstrap(config: Config) -> Bootstrap:
@@ -74,16 +91,7 @@ def bootstrap(config: Config) -> Bootstrap:
     ids = sorted(entry.id for entry in config.nodes)
     return Bootstrap(
         nodes=tuple(Node(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes),
-        namespaces=tuple(
-            Namespace(
-                entry.name,
-                entry.budget_bytes,
-                Eviction[entry.eviction.upper()],
-                entry.strict_ttl,
-                limits=entry.limits,
-            )
-            for entry in config.namespaces
-        ),
+        namespaces=_namespaces(config, 0),
         shards=rows,
         replicas=tuple(ids[:REPLICAS_PER_SHARD]),
     )

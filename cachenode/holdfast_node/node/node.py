@@ -163,6 +163,8 @@ class NodeCore:
             assert state is None or isinstance(state, State), "a shard starts with the state of a shard"
             shard = self._process.make_shard(self, entry, state)
             shard.slices.report_soon = self.agent.changed
+            if (space := self.namespaces.get(entry.namespace)) is not None:
+                shard.want_eviction_policy(space.eviction_policy)
             return shard
         assert state is None or isinstance(state, PlacementState), "the placement group moves its own state"
         first = self._initial.bootstrap if entry.group == PLACEMENT_GROUP else None
@@ -306,6 +308,7 @@ class NodeCore:
             shard.want_policy(self.policy_of(shard.entry.namespace))
             space = self.namespaces.get(shard.entry.namespace)
             shard.want_strict_ttl(space is not None and space.strict_ttl)
+            shard.want_eviction_policy(space.eviction_policy if space is not None else "")
         self.routing.replace_map(self.addresses.corrected(metadata.map))
         self._process.peers_changed()
         self._process.save_metadata(metadata)

@@ -96,6 +96,7 @@ class Namespace(NamedTuple):
         unit_parts, unit_separator, hashed: which keys always stay in one shard (holdfast/units.py); fixed at
             its creation.
         limits: over all its shards and nodes. Need feature level 4.
+        eviction_policy: a name of eviction/policies.py, which needs feature level 4; '': CLOCK.
     """
 
     name: str
@@ -107,6 +108,12 @@ class Namespace(NamedTuple):
     unit_separator: bytes = b"/"
     hashed: bool = False
     limits: Limits = NO_LIMITS
+    eviction_policy: str = ""
+
+    @property
+    def eviction_name(self) -> str:
+        """What a full shard does, as the command line and the configuration call it."""
+        return (self.eviction_policy or "clock") if self.eviction.evicts else "noevict"
 
     @property
     def units(self) -> Units:

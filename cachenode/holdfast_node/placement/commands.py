@@ -127,6 +127,7 @@ class SetNamespace(NamedTuple):
     strict_ttl: bool | None = None
     replicas: int | None = None
     limits: Mapping[str, int] | None = None
+    eviction_policy: str | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -197,9 +198,13 @@ def level_needed(command: Command) -> int:
     if isinstance(command, CreateNamespace):
         if any(command.namespace.limits):
             return feature_levels.LIMITS_LEVEL
+        if command.namespace.eviction_policy:
+            return feature_levels.EVICTION_LEVEL
         return feature_levels.ACCESS_LEVEL if command.replace else 0
     if isinstance(command, SetNamespace) and command.limits:
         return feature_levels.LIMITS_LEVEL
+    if isinstance(command, SetNamespace) and command.eviction_policy is not None:
+        return feature_levels.EVICTION_LEVEL
     return 0
 
 
@@ -333,7 +338,7 @@ def _set_namespace(c: SetNamespace) -> pb.PlacementSetNamespace:
 
 def _read_set_namespace(data: bytes) -> SetNamespace:
     m = pb.PlacementSetNamespace.FromString(data)
-    changes = _present(m, "budget_bytes", "eviction", "strict_ttl", "replicas")
+    changes = _present(m, "budget_bytes", "eviction", "strict_ttl", "replicas", "eviction_policy")
     if "eviction" in changes:
         changes["eviction"] = Eviction(changes["eviction"])
     return SetNamespace(m.name, limits=present_limits(m.limits) or None, **changes)

@@ -160,7 +160,13 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if changed == found:
         return Answer(content.epoch, "no change", changed=False, namespace=found)
     content.namespaces[c.name] = changed
-    changes = [f"{name}: {getattr(found, name)} -> {value}" for name, value in wanted.items()]
+    is_eviction_asked = wanted.keys() & {"eviction", "eviction_policy"}
+    changes = [f"eviction: {found.eviction_name} -> {changed.eviction_name}"] if is_eviction_asked else []
+    changes += [
+        f"{name}: {getattr(found, name)} -> {value}"
+        for name, value in wanted.items()
+        if name not in is_eviction_asked
+    ]
     changes += [
         f"limit on {name}: {getattr(found.limits, name) or 'none'} -> {value or 'none'}"
         for name, value in limits.items()

@@ -52,7 +52,7 @@ def namespace_message(namespace: Namespace) -> pb.PlacementNamespace:
 def read_namespace(m: pb.PlacementNamespace) -> Namespace:
     return Namespace(
         m.name, m.budget_bytes, Eviction(m.eviction), m.strict_ttl, m.replicas,
-        m.unit_parts, m.unit_separator, m.hashed, read_limits(m.limits),
+        m.unit_parts, m.unit_separator, m.hashed, read_limits(m.limits), m.eviction_policy,
     )  # fmt: skip
 
 

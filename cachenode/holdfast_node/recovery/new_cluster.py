@@ -131,6 +131,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             eviction=Eviction(published.eviction),
             strict_ttl=published.strict_ttl,
             limits=published.limits,
+            eviction_policy=published.eviction_policy,
         )
         if published.replicas:
             space = space._replace(

@@ -7,8 +7,11 @@ Invariants:
   passed. Otherwise the first entry could carry a stamp far behind the time, and the next one would jump.
 - At most one entry of each kind is outstanding. An expire entry is proposed within 100 ms of the earliest
   deadline, evict entries while the state is over its budget.
-- Read samples tell eviction which keys are in use. They are collected only near the budget, at most
-  TOUCH_KEYS_MAX keys every TOUCH_INTERVAL_MS. Followers send theirs to the leader.
+- Read samples tell eviction which keys are in use. They are collected only near the budget, and followers
+  send theirs to the leader. For CLOCK they go into the log, at most TOUCH_KEYS_MAX keys every
+  TOUCH_INTERVAL_MS.
+- With another policy the leader has an evictor while the shard is near its budget. It receives the samples,
+  and names the victims of every entry with writes. A follower's samples leave soon after each entry.
 
 All decisions are made in `turn`, which the shard calls. The only timer requests the next turn, or runs it
 while the group sleeps. What the entries do is decided in cache/.
@@ -16,16 +19,20 @@ while the group sleeps. What the entries do is decided in cache/.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from itertools import compress
 
-from holdfast_raft.consensus.proposals import Applied
+from holdfast.errors import HoldfastError
+from holdfast_raft.consensus.proposals import Applied, ProposalDone
 from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import (
     TOUCH_SAMPLES,
     UnknownEntryError,
+    Victims,
     decode_entry,
+    encode_batch,
     encode_evict,
     encode_expire,
     encode_level,
@@ -34,6 +41,10 @@ from holdfast_node.cache.encoding.commands import (
 )
 from holdfast_node.cache.op import GET, Op
 from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.results import OpResult
+from holdfast_node.eviction.evictor import Evictor, Sampler
+from holdfast_node.eviction.policies import POLICIES
+from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.group_clock import STEP_MS, GroupClock
 
@@ -48,6 +59,12 @@ EXPIRE_EVERY = 0.02
 RETRY_AFTER = 0.1
 # How long an entry may wait for its outcome before another of its kind is proposed.
 PATIENCE = 5.0
+# A policy other than CLOCK follows a shard that could not grow by as much as it holds, and by this much more.
+NEAR_BYTES, NEAR_KEYS = 4 * limits.MIB, 4096
+# Its samples are passed on when there are this many. A follower also sends fewer after an entry, this often.
+HITS_MAX, HITS_EVERY = 512, 0.005
+# The pause between the steps in which an evictor adopts keys. It grows while the node is busy.
+ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
 _NEVER = float("inf")
 _POLICY, _EXPIRE, _EVICT, _TOUCH, _LEVEL = "policy", "expire", "evict", "touch", "level"
 
@@ -63,6 +80,11 @@ class LeaderTasks:
         self._policy = policy
         self.stamps = GroupClock(shard.clock.monotonic())
         self._samples: dict[bytes, None] = {}
+        self._evictor: Evictor | None = None
+        self._sampler = Sampler()
+        self._hits: list[bytes] = []  # the samples for an evictor
+        self._hits_sent_at = 0.0
+        self._adopt_at = _NEVER
         self._leading_since = 0.0
         self._steered = False
         # The earliest times for the next step of each task, and for any entry after one of ours has failed.
@@ -115,6 +137,7 @@ class LeaderTasks:
         self._steer_at = now
         self._in_flight.clear()
         self._shard.slices.forget()
+        self._set_evictor(None)
         if leading:
             self._shard.request_turn()
 
@@ -122,6 +145,9 @@ class LeaderTasks:
         """An entry was applied. Followers take the clock from it; a leader's clock runs by itself."""
         if not self._group.is_leader:
             self.stamps.seen(stamp_ms, self._clock.monotonic(), term)
+            if self._hits:  # the leader is choosing victims
+                self._touch_at = min(self._touch_at, self._hits_sent_at + HITS_EVERY)
+                self._request_turn_at(self._touch_at)
             return
         state = self._shard.state
         due = state.next_deadline()
@@ -130,8 +156,12 @@ class LeaderTasks:
         ):
             self._shard.request_turn()
 
-    def note_reads(self, ops: list[Op]) -> None:
+    def note_reads(self, ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> None:
         """Samples the keys that were read, if eviction is near."""
+        if self._has_own_policy():
+            if self._evictor is not None or self._is_near_budget():
+                self._note_hits(_keys_found(ops, results))
+            return
         if not self._shard.state.wants_touch():
             return
         samples = self._samples
@@ -148,13 +178,108 @@ class LeaderTasks:
             entry = decode_entry(data)
         except UnknownEntryError:
             return  # from a newer release; samples may be lost
-        if entry.kind == TOUCH_SAMPLES and self._group.is_leader and self._shard.state.wants_touch():
+        if entry.kind != TOUCH_SAMPLES or not self._group.is_leader:
+            return
+        if self._has_own_policy():
+            self._note_hits(entry.keys[:])
+        elif self._shard.state.wants_touch():
             room = limits.TOUCH_KEYS_MAX - len(self._samples)
             self._samples.update(dict.fromkeys(entry.keys[:room]))
             self._request_turn_at(self._touch_at)
 
     def close(self) -> None:
         self._samples.clear()
+        self._set_evictor(None)
+
+    # ---- policies other than CLOCK ------------------------------------------------------------
+
+    def with_victims(
+        self, runs: Sequence[Sequence[Op]], done: ProposalDone
+    ) -> tuple[Victims | None, ProposalDone]:
+        """The victims for an entry with these writes, and the `done` with which it must be proposed."""
+        evictor = self._evictor
+        if evictor is None:
+            return None, done
+        self._pass_hits()
+        choice = evictor.choose(runs)
+
+        def settle(outcome: Applied | RaftError) -> None:
+            if evictor is self._evictor:
+                evictor.settle(choice)
+            done(outcome)
+
+        return choice.victims, settle
+
+    def _has_own_policy(self) -> bool:
+        return self._shard.eviction_policy in POLICIES and self._shard.state.level >= EVICTION_LEVEL
+
+    def _is_near_budget(self, factor: int = 1) -> bool:
+        state = self._shard.state
+        return state.over_budget(factor * state.byte_count + NEAR_BYTES, factor * state.key_count + NEAR_KEYS)
+
+    def _set_evictor(self, evictor: Evictor | None) -> None:
+        self._evictor = evictor
+        self._shard.state.on_changes = None if evictor is None else evictor.follow
+        self._adopt_at = _NEVER
+
+    def _keep_evictor(self, now: float) -> None:
+        """Starts, replaces or ends the evictor, and lets it adopt keys."""
+        evictor, shard = self._evictor, self._shard
+        if evictor is None and not shard.eviction_policy:
+            return
+        if shard.state.sealed is not None:  # the Seal may be lifted
+            self._adopt_at = _NEVER
+            return
+        if not (self._has_own_policy() and self._is_near_budget(1 if evictor is None else 3)):
+            self._set_evictor(None)
+            return
+        if evictor is None or evictor.name != shard.eviction_policy or evictor.policy.is_worn_out:
+            evictor = Evictor(shard.eviction_policy, shard.state)
+            self._set_evictor(evictor)
+        if now >= self._adopt_at or self._adopt_at == _NEVER:
+            pause = min(max(ADOPT_PAUSE_MIN, 2 * (now - self._adopt_at)), ADOPT_PAUSE_MAX)
+            self._adopt_at = now + pause if evictor.adopt() else _NEVER
+
+    def _evict(self, now: float) -> None:
+        """Evicts without a write. An evictor first adopts all keys."""
+        if self._evictor is None:
+            self._propose(_EVICT, encode_evict, now)
+        elif _EVICT in self._in_flight or self._adopt_at != _NEVER or not self._group.can_propose():
+            return
+        elif self._evictor.is_behind:
+            victims, settle = self.with_victims((), lambda _: None)
+            assert victims is not None, "there is an evictor"
+            if victims.before:
+                self._propose(
+                    _EVICT, lambda stamp_ms: encode_batch(stamp_ms, (), victims=victims), now, settle
+                )
+            elif victims.is_all:  # the search goes on
+                self._shard.request_turn()
+            else:
+                self._propose(_EVICT, encode_evict, now)
+
+    def _note_hits(self, keys: Sequence[bytes]) -> None:
+        self._hits += keys
+        if len(self._hits) >= HITS_MAX:
+            self._pass_hits()
+        elif not self._group.is_leader:
+            self._request_turn_at(self._touch_at)
+
+    def _pass_hits(self) -> None:
+        """Gives the samples to the evictor, or sends them to the leader."""
+        evictor, state, now = self._evictor, self._shard.state, self._clock.monotonic()
+        if evictor is not None and evictor.overwritten:
+            evictor.policy.overwrite(self._sampler.sample(evictor.overwritten, state, now))
+            evictor.overwritten = []
+        if not self._hits:
+            return
+        keys, self._hits = self._sampler.sample(self._hits, state, now), []
+        if evictor is not None:
+            evictor.policy.read(keys)
+        else:
+            self._hits_sent_at = now
+            for first in range(0, len(keys), limits.TOUCH_KEYS_MAX):
+                self._send_to_leader(keys[first : first + limits.TOUCH_KEYS_MAX])
 
     # ---- the turn ------------------------------------------------------------
 
@@ -170,6 +295,7 @@ class LeaderTasks:
             self._request_turn_at(self._steer_at)
             return False
         state = self._shard.state
+        self._keep_evictor(now)
         if now >= self._retry_at:
             policy = self._policy and self._shard.slices.sliced(self._policy)
             if policy is not None and policy != state.policy and state.sealed is None:
@@ -178,7 +304,7 @@ class LeaderTasks:
             if state.level < level and state.sealed is None:
                 self._propose(_LEVEL, lambda stamp_ms: encode_level(stamp_ms, level), now)
             if state.over_budget():
-                self._propose(_EVICT, encode_evict, now)
+                self._evict(now)
         expire_at = self._expire(now, state.next_deadline())
         if self._samples and now >= self._touch_at:
             samples = list(self._samples)
@@ -189,7 +315,7 @@ class LeaderTasks:
         # room.
         touch_at = self._touch_at if self._samples and self._touch_at > now else _NEVER
         # One timer, for the earliest time. A timer for each far deadline would pile up, one every second.
-        self._request_turn_at(min(self._steer_at, expire_at, touch_at))
+        self._request_turn_at(min(self._steer_at, expire_at, touch_at, self._adopt_at))
         return True
 
     def _expire(self, now: float, deadline_ms: int | None) -> float:
@@ -205,13 +331,17 @@ class LeaderTasks:
             self._expire_at = now + EXPIRE_EVERY
         return _NEVER
 
-    def _propose(self, kind: str, encode: Callable[[int], bytes], now: float) -> bool:
+    def _propose(
+        self, kind: str, encode: Callable[[int], bytes], now: float, then: ProposalDone | None = None
+    ) -> bool:
         """Proposes an entry, unless one of its kind is outstanding or the proposal window is full."""
         if kind in self._in_flight or not self._group.can_propose():
             return False
         mark = self._in_flight[kind] = object()
 
         def done(outcome: Applied | RaftError) -> None:
+            if then is not None:
+                then(outcome)
             if self._in_flight.get(kind) is mark:  # otherwise it is from an earlier leadership
                 del self._in_flight[kind]
                 if isinstance(outcome, RaftError):
@@ -240,16 +370,21 @@ class LeaderTasks:
                     self.stamps.steer(now, [own], 1)  # a new group's clock has to start somewhere
 
     def _send_samples(self, now: float) -> None:
-        if not self._samples:
+        if not (self._samples or self._hits):
             return
         if now < self._touch_at:
             self._request_turn_at(self._touch_at)
             return
-        leader = self._group.leader
-        if leader is not None and leader != self._shard.node:
-            self._group.send_payload(leader, encode_touch(0, self._samples))
+        self._pass_hits()
+        if self._samples:
+            self._send_to_leader(list(self._samples))
         self._samples.clear()
         self._touch_at = now + limits.TOUCH_INTERVAL_MS / 1000
+
+    def _send_to_leader(self, keys: list[bytes]) -> None:
+        leader = self._group.leader
+        if leader is not None and leader != self._shard.node:
+            self._group.send_payload(leader, encode_touch(0, keys))
 
     def _request_turn_at(self, when: float) -> None:
         if when < self._turn_at:
@@ -263,3 +398,15 @@ class LeaderTasks:
                 self.turn()  # no other part of the shard has work
             else:
                 self._shard.request_turn()
+
+
+def _keys_found(ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> list[bytes]:
+    """The keys that Gets have found. A miss is no use of a key: the write that follows it is."""
+    keys = []
+    for op, result in zip(ops, results, strict=True):
+        if isinstance(result, OpResult):
+            if result.value is not None:
+                keys.append(op.key)
+            elif op.many is not None and result.many is not None:
+                keys += compress(op.many.keys, result.many.revisions)
+    return keys

@@ -129,9 +129,9 @@ class Reads:
     """See the module docstring."""
 
     def __init__(
-        self, shard: ShardContext, circuit: CircuitBreaker, note_reads: Callable[[list[Op]], None]
+        self, shard: ShardContext, circuit: CircuitBreaker, note_reads: Callable[[list[Op], Results], None]
     ) -> None:
-        """note_reads: receives the operations that were served, as samples for eviction."""
+        """note_reads: receives the operations that were served and their results, as samples for eviction."""
         self._shard = shard
         self._circuit = circuit
         self._note_reads = note_reads
@@ -360,7 +360,7 @@ class Reads:
         taken = ops if len(results) == len(ops) else ops[: len(results)]
         self._count(taken, results, found)
         if taken:
-            self._note_reads(taken)
+            self._note_reads(taken, results)
         if self._entry.range.end:
             self._continue_scans_in_next_shard(taken, results)
         if level is Level.SESSION and read.token is not None:

@@ -133,6 +133,8 @@ class Shard:
         self._policy = policy
         self.memory_bound = UNBOUNDED
         self.slices = SliceHolder(self)
+        self.eviction_policy = ""
+        """The name of the policy by which the leader chooses victims; '': CLOCK."""
         self._strict_ttl = strict_ttl
         self._marks_armed = False
         self._is_bound = False
@@ -145,7 +147,7 @@ class Shard:
         self.driver = driver
         circuit = self._circuit = CircuitBreaker(group, self.entry, self.clock)
         self._leader_tasks = LeaderTasks(self, self._policy)
-        self._writes = Writes(self, circuit, self._leader_tasks.next_stamp_ms)
+        self._writes = Writes(self, circuit, self._leader_tasks)
         self._reads = Reads(self, circuit, self._leader_tasks.note_reads)
         self.want_strict_ttl(self._strict_ttl)
         self._is_bound = True
@@ -190,6 +192,13 @@ class Shard:
         """Frees the state at once, to make room for the one that is installed in the same turn."""
         while self.state.free(STEP_ITEMS):
             pass
+
+    def want_eviction_policy(self, name: str) -> None:
+        """Sets `eviction_policy`."""
+        if name != self.eviction_policy:
+            self.eviction_policy = name
+            if self._is_bound:
+                self.request_turn()
 
     def update_addresses(self) -> None:
         """Takes the present addresses of its replicas, by which errors name the leader."""

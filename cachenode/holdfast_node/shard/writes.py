@@ -25,6 +25,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -40,6 +41,7 @@ from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
+from holdfast_node.shard.leader_tasks import LeaderTasks
 
 logger = logging.getLogger(__name__)
 
@@ -141,13 +143,11 @@ class _Entry(NamedTuple):
 class Writes:
     """See the module docstring."""
 
-    def __init__(
-        self, shard: ShardContext, circuit: CircuitBreaker, next_stamp_ms: Callable[[], int]
-    ) -> None:
-        """next_stamp_ms: returns the stamp for an entry that is proposed now."""
+    def __init__(self, shard: ShardContext, circuit: CircuitBreaker, tasks: LeaderTasks) -> None:
+        """tasks: gives each entry its stamp and its victims."""
         self._shard = shard
         self._circuit = circuit
-        self._next_stamp_ms = next_stamp_ms
+        self._tasks = tasks
         self._group = shard.group
         self._entry = shard.entry
         self._clock = shard.clock
@@ -294,11 +294,10 @@ class Writes:
         self.entries += 1
         number = self.entries
         self._proposed_at[number] = self._clock.monotonic()
-        stamp_ms = self._next_stamp_ms()
-        data = encode_batch(stamp_ms, entry.runs, self._entry.units, has_columns=has_columns)
-        self._group.propose(
-            data, entry.context, deadline, lambda outcome: self._proposed(number, parts, outcome)
-        )
+        stamp_ms = self._tasks.next_stamp_ms()
+        victims, done = self._tasks.with_victims(entry.context, partial(self._proposed, number, parts))
+        data = encode_batch(stamp_ms, entry.runs, self._entry.units, has_columns=has_columns, victims=victims)
+        self._group.propose(data, entry.context, deadline, done)
 
     def _proposed(self, number: int, parts: list[_Part], outcome: Applied | RaftError) -> None:
         """Hands the outcome of an entry to each frame that has a part in it."""

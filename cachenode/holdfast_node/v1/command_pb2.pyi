@@ -7,8 +7,8 @@ The entries in the log of a shard's group, each in this container:
 
 kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel,
 10 RestoreKeys (level 2). The payload is the message below. The version is 1, except for a Batch: 2 with `units`,
-3 with an `author` (level 2), 4 with a PutMany (level 3); 3 and 4 may have `units`. A Policy with a limit
-has version 2 (level 4). Any change of a message's
+3 with an `author` (level 2), 4 with a PutMany (level 3), 5 with `victims` (level 4); 3 to 5 may have `units`.
+A Policy with a limit has version 2 (level 4). Any change of a message's
 meaning, also a new field, needs a feature level and a new version of the container: a replica that does not
 know a kind or version stops instead of guessing.
 """
@@ -61,6 +61,7 @@ class Batch(_message.Message):
 
     RUNS_FIELD_NUMBER: _builtins.int
     UNITS_FIELD_NUMBER: _builtins.int
+    VICTIMS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Run]: ...
     @_builtins.property
@@ -69,19 +70,60 @@ class Batch(_message.Message):
         They are stored here so that the log alone determines where a key is kept.
         """
 
+    @_builtins.property
+    def victims(self) -> Global___Victims:
+        """Level 4. Required in version 5, which is version 4 with this field; absent in the others."""
+
     def __init__(
         self,
         *,
         runs: _abc.Iterable[Global___Run] | None = ...,
         units: _types_pb2.Units | None = ...,
+        victims: Global___Victims | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["units", b"units"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["units", b"units", "victims", b"victims"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["runs", b"runs", "units", b"units"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["runs", b"runs", "units", b"units", "victims", b"victims"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Batch: _TypeAlias = Batch  # noqa: Y015
+
+@_typing.final
+class Victims(_message.Message):
+    """The keys that the leader's eviction policy has chosen, at most 1000. Keys that do not exist are skipped, and all
+    of them if the shard does not evict.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BEFORE_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    IS_ALL_FIELD_NUMBER: _builtins.int
+    is_all: _builtins.bool
+    """True: the runs evict no other keys, even if they exceed the budget. False: CLOCK makes the room that is missing."""
+    @_builtins.property
+    def before(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Evicted in one revision before the batch's runs, of which there may be none."""
+
+    @_builtins.property
+    def after(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Evicted in one revision after them."""
+
+    def __init__(
+        self,
+        *,
+        before: _abc.Iterable[_builtins.bytes] | None = ...,
+        after: _abc.Iterable[_builtins.bytes] | None = ...,
+        is_all: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "is_all", b"is_all"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Victims: _TypeAlias = Victims  # noqa: Y015
 
 @_typing.final
 class Run(_message.Message):

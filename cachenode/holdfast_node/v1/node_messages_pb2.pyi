@@ -856,6 +856,7 @@ class NamespaceMetadata(_message.Message):
     UNIT_PARTS_FIELD_NUMBER: _builtins.int
     UNIT_SEPARATOR_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
+    EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -865,6 +866,8 @@ class NamespaceMetadata(_message.Message):
     """These three as in holdfast.v1.Namespace. replicas 0: an older placement leader has sent none of them."""
     unit_parts: _builtins.int
     unit_separator: _builtins.bytes
+    eviction_policy: _builtins.str
+    """Level 4. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -880,10 +883,11 @@ class NamespaceMetadata(_message.Message):
         unit_parts: _builtins.int = ...,
         unit_separator: _builtins.bytes = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
+        eviction_policy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

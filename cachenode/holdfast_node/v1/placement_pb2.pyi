@@ -133,6 +133,7 @@ class PlacementNamespace(_message.Message):
     UNIT_SEPARATOR_FIELD_NUMBER: _builtins.int
     HASHED_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
+    EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -142,6 +143,8 @@ class PlacementNamespace(_message.Message):
     unit_parts: _builtins.int
     unit_separator: _builtins.bytes
     hashed: _builtins.bool
+    eviction_policy: _builtins.str
+    """Level 4. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -158,10 +161,11 @@ class PlacementNamespace(_message.Message):
         unit_separator: _builtins.bytes = ...,
         hashed: _builtins.bool = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
+        eviction_policy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "hashed", b"hashed", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -671,11 +675,14 @@ class PlacementSetNamespace(_message.Message):
     STRICT_TTL_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
+    EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
     strict_ttl: _builtins.bool
     replicas: _builtins.int
+    eviction_policy: _builtins.str
+    """Level 4. Empty: CLOCK."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. The limits that are present are set; 0 removes one."""
@@ -689,15 +696,18 @@ class PlacementSetNamespace(_message.Message):
         strict_ttl: _builtins.bool | None = ...,
         replicas: _builtins.int | None = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
+        eviction_policy: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
     _WhichOneofReturnType__eviction: _TypeAlias = _typing.Literal["eviction"]  # noqa: Y015
     _WhichOneofArgType__eviction: _TypeAlias = _typing.Literal["_eviction", b"_eviction"]  # noqa: Y015
+    _WhichOneofReturnType__eviction_policy: _TypeAlias = _typing.Literal["eviction_policy"]  # noqa: Y015
+    _WhichOneofArgType__eviction_policy: _TypeAlias = _typing.Literal["_eviction_policy", b"_eviction_policy"]  # noqa: Y015
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
     _WhichOneofReturnType__strict_ttl: _TypeAlias = _typing.Literal["strict_ttl"]  # noqa: Y015
@@ -706,6 +716,8 @@ class PlacementSetNamespace(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__budget_bytes) -> _WhichOneofReturnType__budget_bytes | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__eviction) -> _WhichOneofReturnType__eviction | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__eviction_policy) -> _WhichOneofReturnType__eviction_policy | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replicas) -> _WhichOneofReturnType__replicas | None: ...
     @_typing.overload

@@ -54,6 +54,9 @@ _SET = """
 # Change the budget
 $ holdfast namespace set fleet --budget 512MiB
 
+# Evict the keys that were used least recently
+$ holdfast namespace set fleet --eviction lru
+
 # Set one limit and remove another
 $ holdfast namespace set fleet --max-keys 1M --max-rate none
 
@@ -71,9 +74,6 @@ $ holdfast namespace delete fleet --confirm fleet
 # Show what would be deleted
 $ holdfast namespace delete fleet --dry-run
 """
-
-# The value of --noevict -> the field of a request.
-_EVICTIONS = {True: "EVICTION_NOEVICT", False: "EVICTION_CLOCK", None: None}
 
 
 def register(root: click.Group) -> None:
@@ -104,7 +104,9 @@ def _namespaces(options: Options) -> list[Namespace]:
 def namespace_fields(namespace: Namespace) -> dict[str, Any]:
     """The JSON fields of a namespace. A null budget is the default budget."""
     return {
-        **json_fields(namespace, "name budget_bytes? eviction strict_ttl replicas unit_parts unit_separator"),
+        **json_fields(namespace, "name budget_bytes?"),
+        "eviction": _eviction_name(namespace),
+        **json_fields(namespace, "strict_ttl replicas unit_parts unit_separator"),
         **json_fields(namespace, "hashed shards"),
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
@@ -113,9 +115,27 @@ def namespace_fields(namespace: Namespace) -> dict[str, Any]:
     }
 
 
+def _eviction_name(namespace: Namespace) -> str:
+    evicts = namespace.eviction == namespace.EVICTION_CLOCK
+    return namespace.eviction_policy if evicts and namespace.eviction_policy else word(namespace, "eviction")
+
+
+def _eviction_fields(name: str | None, noevict: bool | None) -> dict[str, str]:
+    """The fields of a request for --eviction and --noevict. The cluster knows the names of its policies."""
+    if name is not None and noevict is not None and noevict != (name == "noevict"):
+        raise click.UsageError(f"--eviction {name} contradicts {'--noevict' if noevict else '--evict'}")
+    if name == "":
+        raise click.UsageError("--eviction needs the name of a policy, such as lru")
+    if noevict or name == "noevict":
+        return {"eviction": "EVICTION_NOEVICT"}
+    if name is None and noevict is None:
+        return {}
+    return {"eviction": "EVICTION_CLOCK", "eviction_policy": name or ""}
+
+
 def _policy_text(namespace: Namespace) -> str:
     budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
-    words = [f"eviction {word(namespace, 'eviction')}", f"budget {budget}", f"{namespace.replicas} replicas"]
+    words = [f"eviction {_eviction_name(namespace)}", f"budget {budget}", f"{namespace.replicas} replicas"]
     if namespace.limits.bytes:  # it takes the place of the budget
         words.remove(f"budget {budget}")
     if namespace.unit_parts:
@@ -169,6 +189,12 @@ def _change(options: Options, method: str, text: str, **fields: Any) -> None:
             "the cluster has ignored the limits, because it runs an older release; the other settings apply."
             " See `holdfast cluster upgrade`"
         )
+    asked = fields.get("namespace", fields).get("eviction_policy")
+    if asked not in (None, "", "default", "clock", changed.namespace.eviction_policy):
+        raise CommandError(
+            f"the cluster evicts by clock and not by {asked}, because it runs an older release; the other"
+            " settings apply. See `holdfast cluster upgrade`"
+        )
     found = namespace_fields(_with_defaults(changed.namespace))
     print_change(options, found, changed.explanation, text, dry_run=fields["dry_run"])
 
@@ -187,10 +213,17 @@ BUDGET = click.option(
     help="Maximum size of the keys in one shard, such as 256MiB. --max-bytes takes its place.",
 )
 
+EVICTION = click.option(
+    "--eviction", metavar="POLICY",
+    help="Which keys a full shard evicts: adaptive (the default), lru, lfu, slru, lru-k, fifo, random"
+    " or clock.",
+)  # fmt: skip
+
 
 @click.argument("name")
 @limit_options
 @BUDGET
+@EVICTION
 @click.option(
     "--noevict", is_flag=True, help="When the budget is full, refuse writes instead of evicting keys."
 )
@@ -245,11 +278,15 @@ def create(
     if not hashed and shards not in (None, len(at) + 1):
         raise click.UsageError(f"--shards {shards} needs {shards - 1} --cut options, or --hashed")
     policy["limits"] = take_limits(policy)[0]
+    eviction = policy.pop("eviction")
+    policy.update(
+        _eviction_fields("default" if eviction is None and not noevict else eviction, noevict or None)
+    )
     _change(
         options,
         "CreateNamespace",
         f"namespace {name} is created",
-        namespace={"name": name, "eviction": _EVICTIONS[noevict], "hashed": hashed, **policy},
+        namespace={"name": name, "hashed": hashed, **policy},
         shards=shards or len(at) + 1,
         cuts=at,
         dry_run=dry_run,
@@ -259,6 +296,7 @@ def create(
 @click.argument("name")
 @limit_options
 @BUDGET
+@EVICTION
 @click.option(
     "--noevict/--evict", default=None, help="When the budget is full, refuse writes, or evict keys."
 )
@@ -276,8 +314,9 @@ def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bo
     if {noevict, *policy.values()} == {None}:
         raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
     policy["limits"], policy["drop_limits"] = take_limits(policy)
+    policy.update(_eviction_fields(policy.pop("eviction"), noevict))
     text = f"namespace {name} is changed"
-    _change(options, "SetNamespace", text, name=name, eviction=_EVICTIONS[noevict], dry_run=dry_run, **policy)
+    _change(options, "SetNamespace", text, name=name, dry_run=dry_run, **policy)
 
 
 @click.argument("name")

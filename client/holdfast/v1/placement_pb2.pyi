@@ -1409,12 +1409,16 @@ class Namespace(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         EVICTION_UNSPECIFIED: Namespace._Eviction.ValueType  # 0
         EVICTION_CLOCK: Namespace._Eviction.ValueType  # 1
+        """A full shard evicts keys: by `eviction_policy`, or else by CLOCK."""
         EVICTION_NOEVICT: Namespace._Eviction.ValueType  # 2
+        """A full shard refuses writes."""
 
     class Eviction(_Eviction, metaclass=_EvictionEnumTypeWrapper): ...
     EVICTION_UNSPECIFIED: Namespace.Eviction.ValueType  # 0
     EVICTION_CLOCK: Namespace.Eviction.ValueType  # 1
+    """A full shard evicts keys: by `eviction_policy`, or else by CLOCK."""
     EVICTION_NOEVICT: Namespace.Eviction.ValueType  # 2
+    """A full shard refuses writes."""
 
     NAME_FIELD_NUMBER: _builtins.int
     BUDGET_BYTES_FIELD_NUMBER: _builtins.int
@@ -1429,6 +1433,7 @@ class Namespace(_message.Message):
     BYTES_FIELD_NUMBER: _builtins.int
     UNCOUNTED_SHARDS_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
+    EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """Memory budget for the keys of one shard, counted as len(key) + len(value) + 64. 0: the default."""
@@ -1454,6 +1459,11 @@ class Namespace(_message.Message):
     bytes: _builtins.int
     uncounted_shards: _builtins.int
     """How many shards `keys` and `bytes` lack, because no leader has reported their size yet."""
+    eviction_policy: _builtins.str
+    """Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random; they need feature level 4.
+    Empty: CLOCK. Requests may also say "clock", or "default" for the best policy that the cluster has. It is kept
+    but has no effect while `eviction` is NOEVICT.
+    """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Absent: none."""
@@ -1474,10 +1484,11 @@ class Namespace(_message.Message):
         bytes: _builtins.int = ...,
         uncounted_shards: _builtins.int = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
+        eviction_policy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "eviction", b"eviction", "hashed", b"hashed", "keys", b"keys", "limits", b"limits", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "keys", b"keys", "limits", b"limits", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1575,12 +1586,15 @@ class SetNamespaceRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     DROP_LIMITS_FIELD_NUMBER: _builtins.int
+    EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
     strict_ttl: _builtins.bool
     replicas: _builtins.int
     dry_run: _builtins.bool
+    eviction_policy: _builtins.str
+    """As in Namespace. Empty: it stays. It does not change `eviction`."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """The limits that are present are set; the others stay."""
@@ -1600,10 +1614,11 @@ class SetNamespaceRequest(_message.Message):
         dry_run: _builtins.bool = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
         drop_limits: _abc.Iterable[_builtins.str] | None = ...,
+        eviction_policy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -54,6 +54,8 @@ PLACED_VERSION = 2
 AUTHORED_VERSION = 3
 # The version of a BATCH with a PutMany.
 COLUMNS_VERSION = 4
+# The version of a BATCH with victims.
+VICTIMS_VERSION = 5
 _CONTAINER = struct.Struct("<BBQ")
 
 
@@ -68,6 +70,14 @@ class Run(NamedTuple):
     answered_below: int
     operations: Sequence[bytes]
     author: str = ""
+
+
+class Victims(NamedTuple):
+    """The keys that a batch evicts; see Victims in command.proto."""
+
+    before: Sequence[bytes]
+    after: Sequence[bytes]
+    is_all: bool
 
 
 class RestoredKeys(NamedTuple):
@@ -101,6 +111,7 @@ class Entry(NamedTuple):
     stamp_ms: int
     runs: Sequence[Run] = ()
     units: Units | None = None
+    victims: Victims | None = None
     keys: Sequence[bytes] = ()
     keys_max: int = 0
     policy: Policy | None = None
@@ -112,14 +123,19 @@ class Entry(NamedTuple):
 
 # Batches are built by position. The constructors fill all defaults, at twice the cost.
 _new = tuple.__new__
-_AFTER_UNITS = tuple(Entry(BATCH, 0))[4:]
+_AFTER_VICTIMS = tuple(Entry(BATCH, 0))[5:]
 
 
 # ---- entries -----------------------------------------------------------------------------------------
 
 
 def encode_batch(
-    stamp_ms: int, runs: Iterable[Run], units: Units | None = None, *, has_columns: bool = False
+    stamp_ms: int,
+    runs: Iterable[Run],
+    units: Units | None = None,
+    *,
+    has_columns: bool = False,
+    victims: Victims | None = None,
 ) -> bytes:
     """An entry of client operations, as they were received. units: those of a hashed namespace."""
     batch = stored.Batch()
@@ -133,10 +149,14 @@ def encode_batch(
             run.author, version = author, AUTHORED_VERSION
     if units is not None:
         batch.units.parts, batch.units.separator = units.parts, units.separator
-    return (
-        _CONTAINER.pack(BATCH, COLUMNS_VERSION if has_columns else version, stamp_ms)
-        + batch.SerializeToString()
-    )
+    if victims is not None:
+        version, message = VICTIMS_VERSION, batch.victims
+        message.is_all = victims.is_all
+        message.before.extend(victims.before)
+        message.after.extend(victims.after)
+    elif has_columns:
+        version = COLUMNS_VERSION
+    return _CONTAINER.pack(BATCH, version, stamp_ms) + batch.SerializeToString()
 
 
 def encode_restored(stamp_ms: int, keys: RestoredKeys) -> bytes:
@@ -299,7 +319,12 @@ def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
         for run in batch.runs[:]  # protobuf's lists are slow to iterate
     ]
     is_placed = version == PLACED_VERSION or (has_authors and batch.HasField("units"))
-    return _new(Entry, (BATCH, stamp_ms, runs, units_of(batch.units) if is_placed else None, *_AFTER_UNITS))
+    victims = None
+    if version >= VICTIMS_VERSION:
+        message = batch.victims
+        victims = _new(Victims, (message.before[:], message.after[:], message.is_all))
+    units = units_of(batch.units) if is_placed else None
+    return _new(Entry, (BATCH, stamp_ms, runs, units, victims, *_AFTER_VICTIMS))
 
 
 def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:
@@ -364,6 +389,7 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (BATCH, AUTHORED_VERSION): partial(_batch, AUTHORED_VERSION),
     (RESTORE_KEYS, VERSION): _restore_keys,
     (BATCH, COLUMNS_VERSION): partial(_batch, COLUMNS_VERSION),
+    (BATCH, VICTIMS_VERSION): partial(_batch, VICTIMS_VERSION),
 }
 
 

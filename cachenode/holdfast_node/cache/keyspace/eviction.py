@@ -1,15 +1,17 @@
-"""Chooses the keys that are evicted when a shard exceeds its budget.
+"""Evicts keys when a shard exceeds its budget: those that the entry names, or else those that CLOCK finds.
 
-The algorithm is generalised CLOCK (Smith 1978) over the keys in order. Each record has a recency of 0..3: a
+The leader names victims if the namespace has another policy than CLOCK (eviction/).
+
+This is generalised CLOCK (Smith 1978) over the keys in order. Each record has a recency of 0..3: a
 new key has 1, a write or a sampled read adds one. The hand moves over the keys and starts again after the
 last one. It takes one from the recency of each key that it passes, and evicts those that have none left. The
 hand is a key, so a restored replica continues exactly where the others are.
 
 Invariants:
-- The victims depend only on the hand, the keys, their recency and their sizes.
+- The victims depend only on the entry, the hand, the keys, their recency and their sizes.
 - An entry evicts at most EVICT_KEYS_MAX keys and visits a bounded number. The leader's evict entries do the
   rest.
-- Nothing is evicted for a write that is then refused.
+- CLOCK evicts nothing for a write that is then refused.
 
 Reads are sampled in shard/leader_tasks.py.
 """
@@ -95,6 +97,17 @@ def evict_entry(space: Keyspace, keys_max: int) -> None:
     space.evicts_left = min(space.evicts_left, keys_max)
     if _turn_hand(space, NO_SIZE, space.revision + 1, ()):
         space.revision += 1
+
+
+def evict_named(space: Keyspace, keys: Iterable[bytes]) -> None:
+    """Evicts victims that the leader has chosen, in one revision."""
+    if not space.policy.eviction.evicts:  # the policy has changed since they were chosen
+        return
+    revision = space.revision + 1
+    for key in keys:
+        if (record := space.buckets.get(key)) is not None:
+            space.evict(key, revision, record)
+            space.revision = revision
 
 
 def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:

@@ -147,7 +147,7 @@ class CatalogCalls:
         return pb.BeginRestoreResponse(restore=restore)
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
-        namespace = convert.namespace_asked(request.namespace)
+        namespace = convert.namespace_asked(request.namespace, leading.state.level)
         async with self._writer.lock:
             restore = own_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:

@@ -279,7 +279,7 @@ class PlacementAdmin:
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
-        namespace = placement_convert.namespace_asked(request.namespace)
+        namespace = placement_convert.namespace_asked(request.namespace, leading.state.level)
         _check_not_restoring(leading, namespace.name)
         command = new_namespace(
             leading.state,
@@ -308,6 +308,9 @@ class PlacementAdmin:
             request.strict_ttl if request.HasField("strict_ttl") else None,
             request.replicas if request.HasField("replicas") else None,
             placement_convert.limit_changes(request),
+            placement_convert.eviction_policy_asked(
+                request.eviction_policy, "eviction_policy", leading.state.level
+            ),
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"

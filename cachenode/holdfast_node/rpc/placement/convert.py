@@ -19,6 +19,8 @@ from holdfast.v1 import types_pb2
 from holdfast_node import limits
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import ConfigError, check_grpc_address
+from holdfast_node.eviction.policies import DEFAULT, POLICIES
+from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.namespace_limits import Limits, limits_message, present_limits
 from holdfast_node.node_messages import NamespaceMetadata
 from holdfast_node.placement.admin_plans import AdminPlanner
@@ -185,8 +187,8 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
 # ---- namespaces ----------------------------------------------------------------------------------------
 
 
-def namespace_asked(message: pb.Namespace) -> Namespace:
-    """The namespace that somebody asks for. Raises HoldfastError."""
+def namespace_asked(message: pb.Namespace, level: int = 0) -> Namespace:
+    """The namespace that somebody asks for, in a cluster at this feature level. Raises HoldfastError."""
     if len(message.unit_separator) > 1:
         raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
     usual = Namespace(message.name)
@@ -200,6 +202,7 @@ def namespace_asked(message: pb.Namespace) -> Namespace:
         message.unit_separator or usual.unit_separator,
         message.hashed,
         Limits(**_limits_set(message.limits, "namespace.limits")),
+        eviction_policy_asked(message.eviction_policy, "namespace.eviction_policy", level) or "",
     )
 
 
@@ -221,6 +224,17 @@ def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
         if changes.setdefault(name, 0):
             raise messages.invalid("drop_limits", f"names {name}, which `limits` sets")
     return changes or None
+
+
+def eviction_policy_asked(name: str, field: str, level: int) -> str | None:
+    """The policy as it is stored: '' for CLOCK; None: no change. Raises HoldfastError."""
+    if name in POLICIES:
+        return name
+    if name not in ("", "clock", "default"):
+        raise messages.invalid(field, f"{name[:80]!r} is none of default, clock, {', '.join(POLICIES)}")
+    if not name or level < EVICTION_LEVEL:  # below it there is only CLOCK
+        return None
+    return DEFAULT if name == "default" else ""
 
 
 def eviction_asked(number: int, field: str) -> Eviction | None:
@@ -246,6 +260,7 @@ def namespace_message(
         unit_separator=namespace.unit_separator,
         hashed=namespace.hashed,
         limits=limits_message(namespace.limits),
+        eviction_policy=namespace.eviction_policy,
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),

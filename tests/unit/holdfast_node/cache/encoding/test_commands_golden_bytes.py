@@ -54,6 +54,10 @@ GOLDEN_ENTRIES = {
         commands.encode_batch(STAMP, [Run(b"", 0, [b"o"], "a")]),
         "010305040302010000000a061a016f220161",
     ),
+    "batch with victims": (
+        commands.encode_batch(STAMP, [], victims=commands.Victims([b"a"], [b"b"], is_all=True)),
+        "010505040302010000001a080a01611201621801",
+    ),
     "restored keys": (
         commands.encode_restored(STAMP, commands.RestoredKeys([b"k"], [bytes(17)], 1, 2)),
         "0a0105040302010000000a016b1211" + "00" * 17 + "18012002",
@@ -150,6 +154,10 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "RestoreKeys.revision": (4, 4),
     "Head.level": (12, 13),
     "RaiseLevel.level": (1, 13),
+    "Batch.victims": (3, 11),
+    "Victims.before": (1, 12),
+    "Victims.after": (2, 12),
+    "Victims.is_all": (3, 8),
     "Batch.runs": (1, 11),
     "Batch.units": (2, 11),
     "Units.parts": (1, 13),

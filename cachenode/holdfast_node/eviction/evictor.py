@@ -1,0 +1,237 @@
+"""Runs a policy for the state of one shard, on its leader: names the victims for each entry.
+
+The victims travel in the entry whose writes need their room. They are chosen before the earlier entries are
+applied, so the evictor counts what those will add and free. A wrong estimate only moves the shard a little
+above or below its budget, and the next entry corrects it.
+
+Invariants:
+- Nothing here changes the state or is stored. A new leader adopts the keys in steps, by their revisions.
+- The keys that are being written are no victims, unless the policy `evicts_new_keys`.
+- A victim that its entry has not evicted returns to the policy.
+- No call takes time for the number of keys in the shard.
+
+shard/leader_tasks.py decides when an evictor exists. cache/keyspace/eviction.py applies its victims.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.commands import Victims
+from holdfast_node.cache.keyspace.bucket import HEADER, counted_bytes
+from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, PUT, Op
+from holdfast_node.cache.state import State
+from holdfast_node.eviction.policies import POLICIES
+
+# A policy takes about 0.4 us to note a use. It notes this many a second, and more while keys are evicted:
+# all of them up to a hit ratio of 94 %. Unused allowance is kept for a burst that reads every key twice.
+USES_A_SECOND, USES_AN_EVICTION, USES_A_KEY = 50_000, 16, 2
+# Keys that are adopted in one step. It takes about 1 ms.
+_ADOPTED_KEYS = 256
+_OVERHEAD = limits.KEY_OVERHEAD_BYTES
+_STORING = (PUT, COMPARE_AND_SET, INCREMENT)
+
+
+class Sampler:
+    """Bounds the time that a replica spends on noting which keys are used."""
+
+    def __init__(self) -> None:
+        self._spent = 0.0
+        self._at = 0.0
+        self._evicted = 0
+
+    def sample(self, keys: list[bytes], state: State, now: float) -> list[bytes]:
+        """All keys if the allowance permits. Otherwise repeated keys are left out first."""
+        evicted = state.removals()[0]
+        earned = (now - self._at) * USES_A_SECOND + max(0, evicted - self._evicted) * USES_AN_EVICTION
+        self._spent, self._at, self._evicted = max(0.0, self._spent - earned), now, evicted
+        allowed = max(0, int(USES_A_SECOND + USES_A_KEY * state.key_count - self._spent))
+        if len(keys) > allowed:
+            keys = list(dict.fromkeys(keys))[:allowed]
+        self._spent += len(keys)
+        return keys
+
+
+class Choice(NamedTuple):
+    """The victims for an entry, the keys that it writes, and by how much it will change the shard."""
+
+    victims: Victims
+    written: Collection[bytes]
+    more_bytes: int
+    more_keys: int
+
+
+class Evictor:
+    """See the module docstring.
+
+    Attributes:
+        overwritten: keys that were written again. The owner passes samples of them to the policy.
+    """
+
+    def __init__(self, name: str, state: State) -> None:
+        self.name = name
+        self.policy = POLICIES[name]()
+        self.overwritten: list[bytes] = []
+        self._state = state
+        self._next_adopted: bytes | None = b""
+        # Of the entries that have no outcome yet: the keys that they write, with their sizes; their victims;
+        # and what they add, less what they free.
+        self._writing: dict[bytes, int] = {}
+        self._leaving: set[bytes] = set()
+        self._more_bytes = self._more_keys = 0
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether more keys must go than the entries under way will evict."""
+        return self._state.over_budget(self._more_bytes, self._more_keys)
+
+    def adopt(self) -> bool:
+        """Introduces some of the shard's keys to the policy. False: it knows them all."""
+        state, policy = self._state, self.policy
+        if self._next_adopted is None:
+            # A restore stores keys without events, and keys with equal hashes count as one.
+            if (len(policy) + len(self._leaving)) * 65 >= state.key_count * 64:
+                return False
+            self._next_adopted = b""
+        wanted, revision, key_count = _ADOPTED_KEYS, state.revision, state.key_count
+        while wanted > 0 and self._next_adopted is not None:
+            records, self._next_adopted = state.records_at(self._next_adopted)
+            wanted -= len(records) + 1
+            for key, record in records.items():
+                if key not in self._leaving:
+                    age = (revision - HEADER.unpack_from(record)[1]) / key_count
+                    policy.adopt(key, counted_bytes(key, record), age)
+        return self._next_adopted is not None
+
+    def follow(self, changes: Iterable[Change]) -> None:
+        """Tells the policy what an entry has changed."""
+        policy, overwritten = self.policy, self.overwritten
+        for change in changes:
+            key, record, previous = change[1], change[3], change[4]
+            if record is None:
+                policy.remove(key)
+            elif previous is None:
+                policy.add(key, counted_bytes(key, record))
+            else:
+                overwritten.append(key)
+                if len(record) != len(previous):
+                    policy.resize(key, counted_bytes(key, record))
+
+    def choose(self, runs: Iterable[Sequence[Op]]) -> Choice:
+        """The victims for an entry with these writes. Pass the result to `settle` when it has an outcome."""
+        state = self._state
+        sizes = _sizes_written(runs, state.policy.budget_bytes)
+        before = self._more_bytes, self._more_keys
+        total = sum(sizes.values())
+        spare_bytes, spare_keys = state.byte_count // 8, state.key_count // 8
+        if state.over_budget(before[0] + total + spare_bytes, before[1] + len(sizes) + spare_keys):
+            victims = self._make_room(sizes)
+        else:  # they fit easily even if all keys are new, so none is looked up
+            self._more_bytes += total
+            self._more_keys += len(sizes)
+            victims = Victims([], [], is_all=True)
+        self._writing.update(sizes)
+        return Choice(victims, sizes, self._more_bytes - before[0], self._more_keys - before[1])
+
+    def settle(self, choice: Choice) -> None:
+        """An entry was applied, or has failed."""
+        self._more_bytes -= choice.more_bytes
+        self._more_keys -= choice.more_keys
+        for key in choice.written:
+            self._writing.pop(key, None)
+        victims = [*choice.victims.before, *choice.victims.after]
+        self._leaving.difference_update(victims)
+        for key, size in zip(victims, self._state.sizes_of(victims), strict=True):
+            if size:
+                self.policy.add(key, size)
+        if self.policy.evicts_new_keys:
+            for key, size in zip(choice.written, self._state.sizes_of(choice.written), strict=True):
+                if not size and key not in self._writing:
+                    self.policy.remove(key)
+
+    def _make_room(self, sizes: dict[bytes, int]) -> Victims:
+        for _ in range(1 + len(sizes) // 64):  # keys are adopted faster than they are evicted
+            self.adopt()
+        state, policy, writing, leaving = self._state, self.policy, self._writing, self._leaving
+        search = _Search(set(sizes))
+        # New keys that are victims exceed the budget until their entry ends, and may do so only a little.
+        lent = 0
+        if policy.evicts_new_keys:
+            overshoot = limits.SLICE_OVERSHOOT if any(state.policy.limit) else limits.BUDGET_OVERSHOOT
+            lent = min(state.byte_count, state.policy.budget_bytes) // overshoot
+        for (key, size), stored in zip(sizes.items(), state.sizes_of(sizes), strict=True):
+            old = 0 if key in leaving else writing.get(key, stored)
+            self._more_bytes += max(0, size - old)
+            self._more_keys += not old
+            if not old and size <= lent:
+                self._evict(search)
+                lent -= size
+                search.spared.discard(key)
+                search.new[key] = size
+                policy.add(key, size)
+        search.spared.update(list(search.new)[-1:])
+        self._evict(search)
+        for key, size in search.set_aside.items():
+            policy.add(key, size)
+        return Victims(search.before, search.after, is_all=not search.is_exhausted)
+
+    def _evict(self, search: _Search) -> None:
+        """Takes victims from the policy until all fits, or the entry's allowance is used up."""
+        state, policy, writing = self._state, self.policy, self._writing
+        is_behind = self.is_behind
+        while is_behind and search.steps_left and search.victims_left:
+            search.steps_left -= 1
+            key = policy.step()
+            if key is None:
+                if not len(policy):
+                    search.is_exhausted = True
+                    return
+                continue
+            size = search.new.get(key) or writing.get(key) or state.sizes_of((key,))[0]
+            if not size or key in self._leaving:
+                continue
+            if key in search.spared or (key in writing and not policy.evicts_new_keys):
+                search.set_aside[key] = size
+                continue
+            (search.after if key in search.new else search.before).append(key)
+            search.victims_left -= 1
+            self._leaving.add(key)
+            self._more_bytes -= size
+            self._more_keys -= 1
+            is_behind = self.is_behind
+
+
+class _Search:
+    """The search for the victims of one entry."""
+
+    def __init__(self, spared: set[bytes]) -> None:
+        self.spared = spared
+        self.set_aside: dict[bytes, int] = {}  # spared keys that the policy has named
+        self.new: dict[bytes, int] = {}  # keys of this entry that may be victims
+        self.before: list[bytes] = []
+        self.after: list[bytes] = []
+        self.steps_left = limits.EVICT_VISITS_MAX
+        self.victims_left = limits.EVICT_KEYS_MAX
+        self.is_exhausted = False
+
+
+def _sizes_written(runs: Iterable[Sequence[Op]], budget_bytes: int) -> dict[bytes, int]:
+    """What each key will count for if all conditions hold. Without writes that are too large to be stored."""
+    sizes: dict[bytes, int] = {}
+    for ops in runs:
+        for op in ops:
+            if op.kind in _STORING:
+                sizes[op.key] = len(op.key) + len(op.value) + _OVERHEAD
+            elif op.many is not None:
+                rows = zip(op.many.keys, op.many.values, strict=True)
+                sizes.update({key: len(key) + len(value) + _OVERHEAD for key, value in rows})
+            elif op.txn is not None:
+                steps = _sizes_written((op.txn.then,), 2**63)
+                if sum(steps.values()) <= budget_bytes:
+                    sizes.update(steps)
+    if max(sizes.values(), default=0) > budget_bytes:
+        return {key: size for key, size in sizes.items() if size <= budget_bytes}
+    return sizes

@@ -1,0 +1,235 @@
+"""Eviction by a policy other than CLOCK, from a shard's reads and writes to its log."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast.types import Level
+from holdfast.v1 import cache_pb2 as pb
+from holdfast_node.cache.encoding import commands
+from holdfast_node.cache.encoding.commands import decode_entry
+from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.state import State
+from holdfast_node.eviction import evictor
+from holdfast_node.eviction.policies import POLICIES
+from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_raft.errors import Busy
+
+from tests.entries import copy_of, keys_of
+from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, put
+
+VALUE = b"v" * 28
+SIZE = 100  # of a key of `named` with this value
+
+
+def named(prefix, count, first=0):
+    return [b"%s%07d" % (prefix, number) for number in range(first, first + count)]
+
+
+def settle(replica):
+    """Runs turns and commits entries until nothing is left to do."""
+    for _ in range(1000):
+        replica.turn(0.002)
+        if not replica.group.proposed and not replica.shard.state.over_budget():
+            return
+        replica.group.committed()
+    raise AssertionError("the shard does not come to rest")
+
+
+def leader(name, capacity=100, *, level=EVICTION_LEVEL, state=None):
+    replica = Replica1(policy=Policy(budget_bytes=capacity * SIZE), state=state)
+    replica.shard.want_level(level)
+    replica.shard.want_eviction_policy(name)
+    settle(replica)
+    return replica
+
+
+def propose(replica, keys, value=VALUE):
+    told = replica.write(*(put(key, value, stamp_ms=replica.stamp_ms()) for key in keys))
+    replica.turn()
+    return told
+
+
+def store(replica, keys, value=VALUE, step=10):
+    for at in range(0, len(keys), step):
+        told = propose(replica, keys[at : at + step], value)
+        replica.group.committed()
+        assert not any(result.error for result in told[0][0])
+
+
+def read(replica, keys):
+    operations = [pb.Operation(sequence=1, key=key, get=pb.Get()).SerializeToString() for key in keys]
+    ops = list(map(decode_operation, operations))
+    replica.shard.read(Level.ANY, 0, False, ops, None, replica.clock.now + 1, lambda _: None)
+
+
+def held(replica):
+    return set(keys_of(replica.shard.state))
+
+
+@pytest.mark.parametrize("name", POLICIES)
+def test_replicas_evict_the_same_keys_without_knowing_the_policy(name):
+    """The victims are in the log. The shard stays full and within its budget, with no entry of its own."""
+    replica = leader(name)
+    entries = len(replica.group.log)
+    for step in range(30):
+        read(replica, named(b"k", 15, step * 5))
+        store(replica, named(b"k", 10, step * 10))
+        assert replica.shard.state.key_count == min(100, step * 10 + 10)
+    follower = State()
+    for entry in replica.group.log:
+        follower.apply(entry)
+
+    assert follower.digest() == replica.shard.digest()
+    assert len(replica.group.log) == entries + 30
+
+
+def test_entries_under_way_count():
+    """Five entries are proposed before the first is applied, and evict exactly the fifty oldest keys."""
+    replica = leader("lru")
+    store(replica, named(b"a", 100))
+    for step in range(5):
+        propose(replica, named(b"b", 10, step * 10))
+    replica.group.committed()
+
+    assert held(replica) == {*named(b"a", 50, 50), *named(b"b", 50)}
+
+
+def test_a_key_is_not_evicted_by_the_entry_that_enlarges_it():
+    """Although it is the oldest."""
+    replica = leader("fifo")
+    store(replica, named(b"a", 100))
+    store(replica, named(b"a", 1), VALUE * 2)
+
+    assert decode_entry(replica.group.log[-1]).victims.before == named(b"a", 1, 1)
+
+
+def test_victims_of_a_failed_entry_return_to_the_policy():
+    """Otherwise they would stay for ever."""
+    replica = leader("fifo")
+    store(replica, named(b"a", 100))
+    replica.group.refusing = Busy("the disk is slow", 10)
+    propose(replica, named(b"b", 1))
+    replica.group.refusing = None
+    store(replica, named(b"c", 110))
+
+    assert held(replica) == set(named(b"c", 100, 10))
+
+
+def test_victims_under_way_stay_if_the_shard_has_stopped_evicting():
+    """The policy's entry is ahead of theirs in the log."""
+    replica = leader("lru")
+    store(replica, named(b"a", 100))
+    replica.shard.want_policy(Policy(100 * SIZE, Eviction.NOEVICT))
+    told = propose(replica, named(b"b", 1))
+    assert decode_entry(replica.group.proposed[-1][0]).victims.before
+    replica.group.committed()
+
+    assert held(replica) == set(named(b"a", 100))
+    assert told[0][0][0].error
+
+
+def test_a_value_above_the_budget_evicts_nothing():
+    """It is refused."""
+    replica = leader("adaptive")
+    store(replica, named(b"a", 100))
+
+    assert "larger than the budget" in replica.put(b"huge", b"v" * 100 * SIZE).message
+    assert len(held(replica)) == 100
+
+
+@pytest.mark.parametrize("name", POLICIES)
+def test_an_entry_that_is_larger_than_the_budget_is_applied(name):
+    """CLOCK makes the room for which the policy has no keys."""
+    replica = leader(name)
+    store(replica, named(b"a", 100))
+    store(replica, named(b"b", 300), step=300)
+
+    assert replica.shard.state.key_count == 100
+
+
+def test_a_lowered_budget_evicts_by_the_policy():
+    """In several entries, because one evicts at most 1000 keys."""
+    replica = leader("lru", 3000)
+    store(replica, named(b"a", 3000), step=100)
+    read(replica, named(b"a", 100, 500))
+    replica.shard.want_policy(Policy(100 * SIZE))
+    settle(replica)
+
+    assert held(replica) == set(named(b"a", 100, 500))
+
+
+def test_a_new_leader_knows_the_order_of_the_writes():
+    """It adopts the keys of its state in steps."""
+    first = leader("fifo", 2000)
+    store(first, named(b"z", 1000) + named(b"a", 1000), step=100)
+    second = leader("fifo", 1000, state=copy_of(first.shard.state))
+
+    assert len(held(second) & set(named(b"a", 1000))) > 980
+
+
+def test_the_policy_changes_while_the_shard_runs():
+    """FIFO evicts a key that was read, LRU keeps it, and CLOCK names no victims."""
+    replica = leader("fifo")
+    store(replica, named(b"a", 100))
+    for name, key, is_kept in (("fifo", b"a0000000", False), ("lru", b"a0000020", True)):
+        replica.shard.want_eviction_policy(name)
+        replica.turn()
+        read(replica, [key])
+        store(replica, named(name[:1].encode(), 20))
+        assert (key in held(replica)) == is_kept
+    replica.shard.want_eviction_policy("")
+    store(replica, named(b"c", 1))
+
+    assert decode_entry(replica.group.log[-1]).victims is None
+
+
+@pytest.mark.parametrize(("capacity", "level"), [(100, EVICTION_LEVEL - 1), (10**6, EVICTION_LEVEL)])
+def test_entries_name_no_victims_below_the_level_or_far_below_the_budget(capacity, level):
+    """Older replicas would stop at such an entry, and a shard with much room needs no policy."""
+    replica = leader("adaptive", capacity, level=level)
+    store(replica, named(b"a", 200))
+
+    assert not any(decode_entry(entry).victims for entry in replica.group.log)
+
+
+def test_hits_at_a_follower_reach_the_policy_after_the_next_entry():
+    """Long before the interval of CLOCK's samples has passed. Misses are not sent."""
+    replica, follower = leader("lru"), Replica1(leading=False)
+    follower.shard.want_eviction_policy("lru")
+    store(replica, named(b"a", 100))
+    for entry in replica.group.log:
+        follower.group.follow(entry)
+    read(follower, named(b"a", 1, 50))
+    follower.turn()
+    read(follower, [b"a0000000", b"absent"])
+    follower.group.follow(commands.encode_expire(WALL_MS))
+    follower.turn(0.01)
+
+    _, data = follower.group.told[1]
+    assert list(decode_entry(data).keys) == [b"a0000000"]
+    replica.shard.received(2, data)
+    store(replica, named(b"b", 10))
+    assert b"a0000000" in held(replica)
+
+
+@pytest.mark.parametrize("value", [VALUE, VALUE * 100])
+def test_a_scan_through_markers_leaves_the_keys_that_are_read(value):
+    """A loader writes a marker and then the value, however large. The marker stays until then."""
+    replica = leader("adaptive", 500)
+    store(replica, named(b"h", 400))
+    read(replica, named(b"h", 400))
+    for key in named(b"s", 600):
+        store(replica, [key])
+        assert key in held(replica)
+        store(replica, [key], value)
+
+    assert held(replica) >= set(named(b"h", 400))
+
+
+def test_samples_are_bounded_and_repeated_keys_are_left_out_first():
+    """So a few hot keys do not hide the second read of another."""
+    sampler, state = evictor.Sampler(), State()
+
+    assert len(sampler.sample(named(b"a", evictor.USES_A_SECOND + 1), state, 1.0)) == evictor.USES_A_SECOND
+    assert sampler.sample([b"hot"] * 500 + [b"new"], state, 1.001) == [b"hot", b"new"]
