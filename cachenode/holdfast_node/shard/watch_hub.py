@@ -457,7 +457,8 @@ class WatchHub:
 
     def _deliver_live(self, watcher: Watcher, events: list[bytes], revision: int, size: int) -> bool:
         """False: the watch has ended."""
-        if watcher.pending_bytes and watcher.pending_bytes + size > limits.WATCHER_QUEUE_BYTES_MAX:
+        pending = watcher.pending_bytes
+        if pending and pending + size > limits.WATCHER_QUEUE_BYTES_MAX * self.budget.share:
             message = f"the receiver is too slow: {watcher.pending_bytes} bytes are queued for this watch"
             self._end(watcher, error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS))
             return False
