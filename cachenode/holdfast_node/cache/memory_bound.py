@@ -36,7 +36,7 @@ class MemoryBound(NamedTuple):
 
     def explained(self, result: OpResult) -> OpResult:
         """The result with the true cause of a refusal: the state knows only its budget."""
-        if result.error == Reason.OUT_OF_SPACE:
+        if result.error == Reason.OUT_OF_SPACE and not result.field:  # a field names a limit of the namespace
             return result._replace(message=self.why, retry_after_ms=RETRY_AFTER_MS)
         if result.many is not None and result.many.errors:
             errors = tuple(map(self.explained, result.many.errors))

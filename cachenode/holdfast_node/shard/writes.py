@@ -312,7 +312,8 @@ class Writes:
         results: list[list[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         index = outcome.index
         bound = self._shard.memory_bound
-        if bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes:
+        is_bounded = bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes
+        if is_bounded and self._shard.moved is None:  # a sealed shard has errors in the place of results
             results = [[bound.explained(result) for result in run] for run in results]
         if self._shard.slices.units:
             results = [self._shard.slices.explained(run) for run in results]
