@@ -1,6 +1,6 @@
 """What a policy remembers about keys: their order, a number for each, and which keys it has evicted.
 
-A dict would cost 40 to 100 bytes a key. `Queues` needs about 21: a reference to the key object that the shard
+A dict would cost 40 to 100 bytes a key. `Queues` needs about 23: a reference to the key object that the shard
 holds anyway, and a cell in a hash table of byte strings.
 
 A read only changes the number in the key's cell. The policy moves the key when it comes first in its queue.
@@ -24,6 +24,7 @@ from itertools import count
 from zlib import crc32
 
 _CHUNK_KEYS_MAX = 256
+_REMOVALS_A_TIDYING = 16
 # Larger groups of cells take longer to search, smaller ones more memory.
 _GROUP_CELLS_MAX = 64
 _HASH = struct.Struct("<I")
@@ -149,8 +150,10 @@ class Queues:
         self.sizes[group[at + _LABEL_AT] & 1] -= _SIZES[group[at + _SIZE_AT]]
         del group[at : at + self._width]
         self._left_over += 1
-        if self._left_over > _CHUNK_KEYS_MAX + self.count // 16:
-            self._tidy()
+        if self._left_over > _CHUNK_KEYS_MAX + self.count // 8 and not self._left_over % _REMOVALS_A_TIDYING:
+            visited = 0
+            while visited < _CHUNK_KEYS_MAX and self._left_over:
+                visited += 1 + self._tidy()
 
     def _find(self, key: bytes) -> tuple[bytearray, int]:
         """The key's group, and where its cell starts; -1: it has none."""
@@ -174,8 +177,11 @@ class Queues:
         for each in range(index % bit, len(groups), bit):
             groups[each] = halves[bool(each & bit)]
 
-    def _tidy(self) -> None:
-        """Drops the references that are left over in one chunk. They keep deleted keys in memory."""
+    def _tidy(self) -> int:
+        """Drops the references that are left over in one chunk: they keep deleted keys in memory.
+
+        Returns how many keys it has looked up.
+        """
         if not self._untidy:
             for heap, last in zip(self._heaps, self._last, strict=True):
                 heap[:] = [chunk for chunk in heap if chunk[3]]
@@ -188,6 +194,7 @@ class Queues:
         kept = [key for key, (group, at) in cells.items() if at >= 0 and group[at + _LABEL_AT] == label]
         self._left_over -= len(keys) - len(kept)
         keys[:] = kept
+        return len(cells)
 
 
 class Ghosts:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_cli import confirmation
+from holdfast_node.eviction.policies import POLICIES
 
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
@@ -46,6 +47,21 @@ def test_create_sends_every_option():
     )  # fmt: skip
     assert result.exit_code == 0
     assert scripted.requests("CreateNamespace") == [pb.CreateNamespaceRequest(namespace=wanted, shards=8)]
+
+
+def test_create_asks_for_the_default_policy_and_accepts_clock():
+    """A cluster of an earlier release ignores the field."""
+    scripted = service()
+
+    assert ask(scripted, "create", "fleet").exit_code == 0
+    assert scripted.requests("CreateNamespace")[0].namespace.eviction_policy == "default"
+
+
+def test_a_policy_that_the_cluster_ignores_is_an_error():
+    """And so are options that contradict each other. The help names every policy."""
+    assert "older release" in ask(service(), "set", "fleet", "--eviction", "lru").stderr
+    assert ask(service(), "set", "fleet", "--eviction", "lru", "--noevict").exit_code == 2
+    assert all(name in Console().run("namespace", "set", "--help").stdout for name in POLICIES)
 
 
 def test_cuts_define_the_first_keys_of_the_shards():

@@ -458,3 +458,21 @@ def test_an_unconfirmed_leader_does_not_end_the_search() -> None:
     apart, living = Peer(1, error(Reason.NO_QUORUM, "m")), Peer(2)
 
     assert sent_on([apart, living], leader=1, verb="SetPlanning").planning.plans_max == 2
+
+
+def test_a_namespace_keeps_its_eviction_policy_while_it_does_not_evict(tmp_path: Path) -> None:
+    """Clients of earlier releases read only `eviction`, which says whether it evicts."""
+
+    async def scenario(stub: Any) -> None:
+        await stub.CreateNamespace(
+            pb.CreateNamespaceRequest(namespace={"name": "a", "eviction_policy": "lfu"})
+        )
+        for change, expected in (
+            ({"eviction": "EVICTION_NOEVICT"}, (pb.Namespace.EVICTION_NOEVICT, "lfu")),
+            ({"eviction": "EVICTION_CLOCK"}, (pb.Namespace.EVICTION_CLOCK, "lfu")),
+            ({"eviction_policy": "clock"}, (pb.Namespace.EVICTION_CLOCK, "")),
+        ):
+            changed = (await stub.SetNamespace(pb.SetNamespaceRequest(name="a", **change))).namespace
+            assert (changed.eviction, changed.eviction_policy) == expected
+
+    on_node(tmp_path, scenario)

@@ -202,3 +202,14 @@ def test_keys_can_be_given_as_text() -> None:
     assert split == pb.SplitShardRequest(group=2, key="ä".encode())
     assert create == pb.CreateNamespaceRequest(cuts=[b"g", "ö".encode()])
     assert refusal(lambda: convert.take_text(both)).field == "cuts_text"
+
+
+def test_the_default_policy_is_clock_below_its_feature_level() -> None:
+    """A name is kept, so that the request is refused for its level. An unknown one lists the known."""
+
+    def stored(name: str, level: int) -> str:
+        return convert.namespace_asked(pb.Namespace(name="jobs", eviction_policy=name), level).eviction_policy
+
+    assert [stored(name, 4) for name in ("default", "clock", "", "lru")] == ["adaptive", "", "", "lru"]
+    assert [stored(name, 3) for name in ("default", "clock", "", "lru")] == ["", "", "", "lru"]
+    assert "adaptive, lru, lfu" in refusal(lambda: stored("arc", 4)).message
