@@ -85,6 +85,7 @@ class Trial:
     def __init__(self, side: Holdfast, seconds: float) -> None:
         self._side = side
         self._seconds = seconds
+        Commands(side.endpoints)("plan", "pause", "--all")  # flood.py does not follow a leader
         for options in (
             ("free",),
             ("limited", "--max-rate", str(LIMIT)),
@@ -108,6 +109,7 @@ class Trial:
             said = generator.expect("measured")
         finally:
             generator.close()
+        assert set(said["reasons"]) <= {"BUSY"}, f"the neighbour's errors: {said['reasons']}"
         return said["good"] / said["seconds"], result
 
     def beside(self, namespace: str, rate: float, value_bytes: int = 100) -> Measured:

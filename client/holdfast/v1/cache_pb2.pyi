@@ -774,7 +774,7 @@ class StreamResponse(_message.Message):
     goodbye: _builtins.bool
     """The node is about to shut down: send no more operations on this stream."""
     pong: _builtins.bool
-    """The answer to a ping; nothing else is in this response."""
+    """The answer to a ping; nothing else is in this response. It also comes unasked while the node holds back frames."""
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """First frame only."""

@@ -232,7 +232,9 @@ class Error(_message.Message):
     message: _builtins.str
     """For people: what is wrong and what to do. The wording may change; do not parse it."""
     field: _builtins.str
-    """INVALID: the path of the invalid field in the request ("put.ttl_ms")."""
+    """INVALID: the path of the invalid field in the request ("put.ttl_ms").
+    A refusal by a limit of the namespace: that limit ("limits.operations_per_s").
+    """
     retry_after_ms: _builtins.int
     """BUSY: how long to wait, ms. 0: the node gives no time."""
     leader: _builtins.str
@@ -465,7 +467,7 @@ class NamespaceLimits(_message.Message):
     operations_per_s: _builtins.int
     """Operations a second, at all nodes together."""
     bytes_per_s: _builtins.int
-    """Bytes of requests and answers a second, at all nodes together. At least 1024."""
+    """Bytes written and read a second, at all nodes together. At least 1024."""
     watches: _builtins.int
     """Open watches, at all nodes together."""
     def __init__(
