@@ -294,3 +294,17 @@ def test_a_requested_snapshot_shortens_the_log_to_lowered_limits_even_without_ne
     cluster.world.run_for(1.0)
 
     assert len(leader.group().journal) <= 7
+
+
+def test_a_retired_replica_frees_its_log() -> None:
+    """Otherwise the source of every split would keep its log until the next full garbage collection."""
+    cluster = Cluster(seed=5)
+    leader = cluster.elect()
+    assert isinstance(cluster.write(b"x"), Applied)
+    journal = leader.group().journal
+    assert leader.driver is not None
+
+    leader.driver.retire_group(2)
+    cluster.world.run_for(1.0)
+
+    assert len(journal) == 1

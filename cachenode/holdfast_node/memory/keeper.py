@@ -39,6 +39,8 @@ GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
 CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
 SILENT_S: Final = 3.0
 """A node that has not reported for this long counts as down."""
+TRIM_SHARE: Final = 0.75
+"""Of the limit. Above it the gaps in the heap are returned, before they cost memory for keys."""
 TRIM_EVERY_S: Final = 1.0
 SMALL_SHARDS_SHARE: Final = 1 / 64
 """Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
@@ -84,7 +86,7 @@ class MemoryKeeper:
         while True:
             reports = self.check()
             own, now = self._core.agent.memory, self._driver.clock.monotonic()
-            if own.used_bytes > HIGH_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
+            if own.used_bytes > TRIM_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
                 trimmed_at = now
                 heap_trim.trim_soon()
             least = min((report.limit_bytes for report in reports.values()), default=float("inf"))

@@ -236,6 +236,8 @@ class Replicas:
         opened = self.groups.pop(group, None)
         if opened is not None:
             opened.stop("retired")
+            # The group is in cycles, so only a full garbage collection would free its log.
+            self._node.when_durable(lsn, lambda: opened.journal.forget_below(opened.journal.last_index))
         self._node.when_durable(lsn, lambda: self._remove_files(group))
         self._node.wake_soon()
 
