@@ -47,6 +47,6 @@ def test_a_small_follower_bounds_its_shards(tmp_path: Path) -> None:
     try:
         cluster.start(init=True)
         with_client(cluster, fill)
-        assert small.is_ready()
+        eventually(small.is_ready, "the full node ready")
     finally:
         cluster.close()
