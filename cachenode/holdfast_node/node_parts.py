@@ -154,14 +154,14 @@ class NodeParts:
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
         self._follow_callers()
+        self._connect_tenants()
+
+    def _connect_tenants(self) -> None:
+        tenants, agent = self._context.tenants, self._core.agent
+        agent.usage, agent.take_slices = tenants.usage, tenants.take_slices
+        tenants.report_soon = agent.changed
         self._core.metadata_listeners.add(self._follow_namespaces)
         self._follow_namespaces()
-        tenants, agent = self._context.tenants, self._core.agent
-        agent.usage, agent.take_slices, tenants.report_soon = (
-            tenants.usage,
-            tenants.take_slices,
-            agent.changed,
-        )
 
     def _follow_namespaces(self) -> None:
         """Gives new namespaces their counters and limits. A replica may be here before the news of it."""
