@@ -17,6 +17,7 @@ from holdfast_node.access.table import RECOVERED, AccessTable
 from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.feature_levels import RECOVERY_LEVEL
+from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, ShardRow
 from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.placement.state import PlacementState
@@ -141,6 +142,9 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             )
     if space is None:
         policies = (policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name)
-        space = Namespace(name, max(policies, default=Policy()).budget_bytes, Eviction.NOEVICT)
+        policy = max(policies, default=Policy())
+        space = Namespace(name, eviction=Eviction.NOEVICT, limits=Limits(*policy.limit))
+        if not policy.limit.bytes:  # otherwise its budget is only a slice
+            space = space._replace(budget_bytes=policy.budget_bytes)
     units = entry.units or Units(space.unit_parts, space.unit_separator, hashed=False)
     return space._replace(unit_parts=units.parts, unit_separator=units.separator, hashed=units.hashed)

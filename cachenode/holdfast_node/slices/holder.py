@@ -122,11 +122,6 @@ class SliceHolder:
                 sizes[unit] = claim.ordered
         return policy.with_slice(sizes, policy.budget_bytes)
 
-    def is_full(self) -> bool:
-        """Whether no larger slice is to be had now."""
-        now = self._shard.clock.monotonic()
-        return not self.units or self._has_given_up or any(now < c.full_until for c in self._claims)
-
     # ---- writes ----------------------------------------------------------------------------------------
 
     def admit(self, ops: Sequence[Op]) -> Callable[[], None] | None:
