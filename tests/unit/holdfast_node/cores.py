@@ -118,7 +118,13 @@ class Cores(Cluster):
     nodes: dict[int, Core]  # type: ignore[assignment]
 
     def __init__(
-        self, *, nodes: int = 3, splits: tuple[str, ...] = (), placement: bool = False, **space: Any
+        self,
+        *,
+        nodes: int = 3,
+        splits: tuple[str, ...] = (),
+        placement: bool = False,
+        level: int = 0,
+        **space: Any,
     ) -> None:
         """splits: cuts between the initial shards. space: settings of the namespace."""
         first = from_mapping(
@@ -131,7 +137,7 @@ class Cores(Cluster):
                 "namespaces": [{"name": "default", "splits": list(splits), **space}],
             }
         )
-        self.beginning = initial_cluster.of_config(first)
+        self.beginning = initial_cluster.of_config(first, level, incarnation=1)
         if not placement:
             metadata = self.beginning.metadata._replace(placement=())
             self.beginning = initial_cluster.InitialCluster(metadata, None)

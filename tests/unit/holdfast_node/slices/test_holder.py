@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.feature_levels import LIMITS_LEVEL
 from holdfast_node.placement.cluster import Policy
 from holdfast_node.placement.commands import SetNamespace, SetPlanning, StartPlan
 from holdfast_node.placement.plan import Kind, Part, Shape
@@ -25,7 +26,7 @@ class Limited(Cores):
     """A cluster with one limited namespace. Each shard is named by the letter with which its keys start."""
 
     def __init__(self, splits: tuple[str, ...] = CUTS, **space: Any) -> None:
-        super().__init__(placement=True, splits=splits, **space)
+        super().__init__(placement=True, splits=splits, level=LIMITS_LEVEL, **space)
         self.ask(SetPlanning(pause=tuple(Policy)))
         self.written = 0
         self.results: list[Any] = []
@@ -82,9 +83,11 @@ def test_a_bulk_load_fills_the_limit_exactly_and_is_refused_only_then(limit, let
     assert f"holds {most} {unit} and its limit is {most} {unit}" in cluster.results[0].message
 
 
-def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_its_limit():
+@pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
+@pytest.mark.parametrize("eviction", ["clock", "adaptive"])
+def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_its_limit(limit, eviction):
     """A shard that fills up takes the room of the others, and later that of keys that nobody uses."""
-    cluster = Limited(max_bytes=400 * SIZE)
+    cluster = Limited(eviction=eviction, **limit)
     for _ in range(13):
         assert cluster.load("a", 30) == {OK: 30}
     assert cluster.counts()[0] == 390
@@ -99,7 +102,7 @@ def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_it
 
 
 @pytest.mark.parametrize("limit", [{"max_bytes": 3 * SIZE + 500}, {"max_keys": 3}])
-@pytest.mark.parametrize(("eviction", "accepted"), [("clock", 8), ("noevict", 3)])
+@pytest.mark.parametrize(("eviction", "accepted"), [("clock", 8), ("adaptive", 8), ("noevict", 3)])
 def test_a_limit_with_room_for_fewer_values_than_there_are_shards_is_used(limit, eviction, accepted):
     """Equal slices would be too small for any value."""
     cluster = Limited(eviction=eviction, **limit)
@@ -149,7 +152,9 @@ def test_without_the_placement_group_each_shard_keeps_its_slice():
     assert cluster.world.now - before < 0.5
 
 
-@pytest.mark.parametrize(("eviction", "kept", "outcome"), [("clock", 50, OK), ("noevict", 120, FULL)])
+@pytest.mark.parametrize(
+    ("eviction", "kept", "outcome"), [("clock", 50, OK), ("adaptive", 50, OK), ("noevict", 120, FULL)]
+)
 def test_a_limit_below_the_use_evicts_or_stops_the_growth(eviction, kept, outcome):
     """A namespace that never evicts keeps every key. Without the limit it grows again."""
     cluster = Limited(eviction=eviction)
@@ -167,7 +172,7 @@ def test_a_limit_below_the_use_evicts_or_stops_the_growth(eviction, kept, outcom
     assert sum(cluster.counts()) == before + 100
 
 
-@pytest.mark.parametrize("eviction", ["clock", "noevict"])
+@pytest.mark.parametrize("eviction", ["clock", "adaptive", "noevict"])
 def test_a_value_larger_than_the_limit_is_refused_and_evicts_nothing(eviction):
     """The message has both sizes."""
     cluster = Limited(eviction=eviction, max_bytes=10 * SIZE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.cache.policy import Eviction
+from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import Planning, Policy
 from holdfast_node.placement.plan import Kind
@@ -49,6 +50,16 @@ def test_a_shard_without_eviction_is_split_before_it_is_full():
     world.state.namespaces["default"] = namespace._replace(eviction=Eviction.NOEVICT)
 
     assert [proposal.shape.kind for proposal in planned(world, Policy.SPLIT_BY_SIZE)[0]] == [Kind.SPLIT]
+
+
+def test_under_a_limit_on_bytes_the_budget_causes_no_split():
+    """The limit takes its place, and a split adds no room."""
+    world = cluster(3, shards=1)
+    world.shards[2] = world.shards[2]._replace(bytes=200 << 20, middle=b"k")
+    namespace = world.state.namespaces["default"]
+    world.state.namespaces["default"] = namespace._replace(eviction=Eviction.NOEVICT, limits=Limits(1 << 30))
+
+    assert planned(world, Policy.SPLIT_BY_SIZE)[0] == []
 
 
 def test_a_large_shard_of_one_unit_is_reported():
