@@ -45,9 +45,13 @@ def test_a_full_namespace_refuses_every_kind_of_client_and_keeps_its_keys(cluste
     with holdfast.connect_blocking(cluster.endpoints, namespace="kept", timeout_s=30) as client:
         with pytest.raises(SomeFailedError) as failed:
             client.put_many({f"k{i:05}": VALUE for i in range(6000)})
-        refused = [each for each in failed.value.outcomes if isinstance(each, Exception)]
-        assert {type(each) for each in refused} == {holdfast.OutOfSpaceError}
-        kept = 6000 - len(refused)
+        errors = {type(each) for each in failed.value.outcomes if isinstance(each, Exception)}
+        # After an election on a slow machine, the refusal of a repeat leaves the first attempt unknown.
+        assert errors - {holdfast.UnknownOutcomeError} == {holdfast.OutOfSpaceError}
+        stored = {item.key for item in client.scan(prefix="", keys_only=True)}
+        outcomes = enumerate(failed.value.outcomes)
+        assert {b"k%05d" % i for i, each in outcomes if not isinstance(each, Exception)} <= stored
+        kept = len(stored)
         assert 2040 <= kept <= 2048
 
         request = cache_pb2.PutRequest(
