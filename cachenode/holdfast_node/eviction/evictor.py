@@ -27,8 +27,10 @@ from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
 
 # A policy takes about 0.4 us to note a use. It notes this many a second, and more while keys are evicted:
-# all of them up to a hit ratio of 94 %. Unused allowance is kept for a burst that reads every key twice.
-USES_A_SECOND, USES_AN_EVICTION, USES_A_KEY = 50_000, 16, 2
+# all of them up to a hit ratio of 94 %.
+USES_A_SECOND, USES_AN_EVICTION = 20_000, 16
+# Unused allowance is kept for a burst of this size, and of two uses of every key.
+USES_A_BURST, USES_A_KEY = 20_000, 2
 # Keys that are adopted in one step. It takes about 1 ms.
 _ADOPTED_KEYS = 256
 _OVERHEAD = limits.KEY_OVERHEAD_BYTES
@@ -48,7 +50,7 @@ class Sampler:
         evicted = state.removals()[0]
         earned = (now - self._at) * USES_A_SECOND + max(0, evicted - self._evicted) * USES_AN_EVICTION
         self._spent, self._at, self._evicted = max(0.0, self._spent - earned), now, evicted
-        allowed = max(0, int(USES_A_SECOND + USES_A_KEY * state.key_count - self._spent))
+        allowed = max(0, int(USES_A_BURST + USES_A_KEY * state.key_count - self._spent))
         if len(keys) > allowed:
             keys = list(dict.fromkeys(keys))[:allowed]
         self._spent += len(keys)
@@ -77,8 +79,9 @@ class Evictor:
         self.overwritten: list[bytes] = []
         self._state = state
         self._next_adopted: bytes | None = b""
-        # Of the entries that have no outcome yet: the keys that they write, with their sizes; their victims;
-        # and what they add, less what they free.
+        # Of the entries that have no outcome yet: how many; the keys that they write, with their sizes; their
+        # victims; and what they add, less what they free.
+        self._under_way = 0
         self._writing: dict[bytes, int] = {}
         self._leaving: set[bytes] = set()
         self._more_bytes = self._more_keys = 0
@@ -112,7 +115,8 @@ class Evictor:
         for change in changes:
             key, record, previous = change[1], change[3], change[4]
             if record is None:
-                policy.remove(key)
+                if key not in self._leaving:  # the policy has forgotten its victims
+                    policy.remove(key)
             elif previous is None:
                 policy.add(key, counted_bytes(key, record))
             else:
@@ -134,14 +138,19 @@ class Evictor:
             self._more_keys += len(sizes)
             victims = Victims([], [], is_all=True)
         self._writing.update(sizes)
+        self._under_way += 1
         return Choice(victims, sizes, self._more_bytes - before[0], self._more_keys - before[1])
 
     def settle(self, choice: Choice) -> None:
         """An entry was applied, or has failed."""
         self._more_bytes -= choice.more_bytes
         self._more_keys -= choice.more_keys
-        for key in choice.written:
-            self._writing.pop(key, None)
+        self._under_way -= 1
+        if self._under_way:
+            for key in choice.written:
+                self._writing.pop(key, None)
+        else:
+            self._writing.clear()
         victims = [*choice.victims.before, *choice.victims.after]
         self._leaving.difference_update(victims)
         for key, size in zip(victims, self._state.sizes_of(victims), strict=True):
@@ -153,16 +162,20 @@ class Evictor:
                     self.policy.remove(key)
 
     def _make_room(self, sizes: dict[bytes, int]) -> Victims:
-        for _ in range(1 + len(sizes) // 64):  # keys are adopted faster than they are evicted
-            self.adopt()
         state, policy, writing, leaving = self._state, self.policy, self._writing, self._leaving
+        pairs = zip(sizes.items(), state.sizes_of(sizes), strict=True)
+        changed = [(key, size, stored) for (key, size), stored in pairs if size != stored or key in leaving]
+        if not changed and not self.is_behind:
+            return Victims([], [], is_all=True)
+        for _ in range(1 + len(changed) // 64):  # keys are adopted faster than they are evicted
+            self.adopt()
         search = _Search(set(sizes))
         # New keys that are victims exceed the budget until their entry ends, and may do so only a little.
         lent = 0
         if policy.evicts_new_keys:
             overshoot = limits.SLICE_OVERSHOOT if any(state.policy.limit) else limits.BUDGET_OVERSHOOT
             lent = min(state.byte_count, state.policy.budget_bytes) // overshoot
-        for (key, size), stored in zip(sizes.items(), state.sizes_of(sizes), strict=True):
+        for key, size, stored in changed:
             old = 0 if key in leaving else writing.get(key, stored)
             self._more_bytes += max(0, size - old)
             self._more_keys += not old

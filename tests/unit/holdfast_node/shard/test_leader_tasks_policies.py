@@ -231,5 +231,5 @@ def test_samples_are_bounded_and_repeated_keys_are_left_out_first():
     """So a few hot keys do not hide the second read of another."""
     sampler, state = evictor.Sampler(), State()
 
-    assert len(sampler.sample(named(b"a", evictor.USES_A_SECOND + 1), state, 1.0)) == evictor.USES_A_SECOND
+    assert len(sampler.sample(named(b"a", evictor.USES_A_BURST + 1), state, 1.0)) == evictor.USES_A_BURST
     assert sampler.sample([b"hot"] * 500 + [b"new"], state, 1.001) == [b"hot", b"new"]
