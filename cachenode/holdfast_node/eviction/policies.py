@@ -17,7 +17,7 @@ evictor.py connects a policy to a shard.
 
 from __future__ import annotations
 
-import random
+import math
 from collections.abc import Sequence
 from typing import Final
 
@@ -116,10 +116,12 @@ class Random(Fifo):
 
     def __init__(self) -> None:
         super().__init__()
-        self._random = random.Random(0)
+        self._drawn = 0
 
     def add(self, key: bytes, size: int) -> None:
-        self._keys.push(_PROBATION, key, size, self._now + int(_TICKS * self._random.expovariate(1)), 0)
+        self._drawn = (self._drawn * 6364136223846793005 + 1442695040888963407) % 2**64  # Knuth's MMIX
+        lifetime = -math.log((self._drawn + 1) / 2**64)
+        self._keys.push(_PROBATION, key, size, self._now + int(_TICKS * lifetime), 0)
 
     def adopt(self, key: bytes, size: int, age: float) -> None:  # noqa: ARG002
         self.add(key, size)
