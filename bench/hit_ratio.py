@@ -2,7 +2,8 @@
 
 A trace is a file of the Caffeine simulator: .xz with 32-bit big-endian numbers, or .gz with one number a
 line. Each number is a read. A replay reads 20 keys at a time and then stores the missing ones, in a namespace
-whose budget holds ENTRIES keys.
+whose budget holds ENTRIES keys. With --advice, the predictions of `namespace advise` are compared with
+further replays at their sizes.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ def read_trace(path: str, length: int) -> list[bytes]:
 
 def replay(
     endpoints: str, policy: str, trace: Sequence[bytes], entries: int, *, followers: bool, disturbed: bool
-) -> float:
-    """The hit ratio in percent.
+) -> tuple[float, dict[float, float]]:
+    """The hit ratio in percent, and those that `namespace advise` predicts for multiples of the size.
 
     followers: any replica answers reads. disturbed: in the middle the leader changes, and the shard is split
     into two with half the budget each.
@@ -71,8 +72,18 @@ def replay(
             command.json("shard", "split", group, "--at-hash", "80")
             command.json("namespace", "set", name, "--budget", str(budget // 2))
         count += misses(trace[later:])
+    predictions = command.json("namespace", "advise", name)["predictions"]
     command.json("namespace", "delete", name, "--confirm", name)
-    return 100 * (1 - count / len(trace))
+    return 100 * (1 - count / len(trace)), {row["factor"]: 100 * row["hit_ratio"] for row in predictions}
+
+
+def print_advice(
+    endpoints: str, policy: str, trace: Sequence[bytes], entries: int, advice: dict[float, float]
+) -> None:
+    """Prints each prediction beside a replay at its size."""
+    for factor, predicted in advice.items():
+        ratio, _ = replay(endpoints, policy, trace, int(factor * entries), followers=False, disturbed=False)
+        print(f"  at {factor:g} times the size: advice {predicted:.1f}, replay {ratio:.1f}", flush=True)
 
 
 def main() -> None:
@@ -81,6 +92,7 @@ def main() -> None:
     parser.add_argument("--eviction", action="append", metavar="POLICY", help="may be repeated")
     parser.add_argument("--followers", action="store_true", help="any replica answers reads")
     parser.add_argument("--disturbed", action="store_true", help="change the leader and split, in the middle")
+    parser.add_argument("--advice", action="store_true", help="check `namespace advise` by further replays")
     parser.add_argument("--length", type=int, default=100_000, help="reads of each trace")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, Bench(Path(folder)).ours() as side:
@@ -88,7 +100,7 @@ def main() -> None:
             ratios, model = [], policy if policy in textbook.CACHES else "lru"
             for path, _, entries in (each.rpartition(":") for each in options.traces):
                 trace = read_trace(path, options.length)
-                ratio = replay(
+                ratio, advice = replay(
                     side.endpoints, policy, trace, int(entries), followers=options.followers,
                     disturbed=options.disturbed,
                 )  # fmt: skip
@@ -98,6 +110,8 @@ def main() -> None:
                     f"{Path(path).name} {entries}: {policy} {ratio:.1f}, textbook {model} {expected:.1f}",
                     flush=True,
                 )
+                if options.advice:
+                    print_advice(side.endpoints, policy, trace, int(entries), advice)
             print(f"mean of {policy}: {statistics.mean(ratios):.1f}")
 
 

@@ -149,6 +149,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Shard {{ $labels.shard }} uses over 90 % of its budget: it evicts, or soon refuses writes"
+      - alert: HoldfastNamespaceNearLimit
+        # A namespace that evicts is meant to be full.
+        expr: >-
+          (
+            (
+              label_replace(sum by (cluster, namespace) (holdfast_namespace_bytes), "limit", "bytes", "", "")
+              or label_replace(sum by (cluster, namespace) (holdfast_namespace_keys), "limit", "keys", "", "")
+            ) unless on (cluster, namespace) holdfast_namespace_evicts == 1
+            or label_replace(sum by (cluster, namespace) (holdfast_namespace_watches), "limit", "watches", "", "")
+            or label_replace(sum by (cluster, namespace) (rate(holdfast_namespace_operations_total[2m])), "limit", "operations_per_s", "", "")
+            or label_replace(sum by (cluster, namespace) (rate(holdfast_namespace_traffic_bytes_total[2m])), "limit", "bytes_per_s", "", "")
+          ) / max by (cluster, namespace, limit) (holdfast_namespace_limit) > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} uses over 85 % of its limit on {{ $labels.limit }}"
+          action: "holdfast namespace show {{ $labels.namespace }}; raise the limit, or tell its owner."
+      - alert: HoldfastNamespaceAtLimit
+        expr: sum by (cluster, namespace, limit) (rate(holdfast_namespace_refusals_total{limit!=""}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The limit on {{ $labels.limit }} refuses operations of namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }}"
+          action: "holdfast namespace show {{ $labels.namespace }}; raise the limit, or tell its owner."
       - alert: HoldfastClockOff
         expr: abs(holdfast_clock_offset_seconds) > 0.5
         for: 1m

@@ -40,6 +40,7 @@ from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
 from holdfast_node.memory.keeper import MemoryKeeper
 from holdfast_node.monitoring import health, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
+from holdfast_node.monitoring.namespace_traffic import MARK_S
 from holdfast_node.monitoring.pages import Page
 from holdfast_node.monitoring.spare_cpu import SpareCpu
 from holdfast_node.network.certificates import NodeCertificates
@@ -144,11 +145,19 @@ class NodeParts:
             strangers=self._transport.strangers,
         )
         self._follow_moves(moves)
+        self._context = self._make_context()
         self._node = NodeStats(
-            config, installed_version(), self._driver, self._transport, self._core, tls, self._gate, directory
+            config,
+            installed_version(),
+            self._driver,
+            self._transport,
+            self._core,
+            tls,
+            self._gate,
+            directory,
+            self._context.tenants,
         )
         self._metrics = Metrics(self._traffic, self._node)
-        self._context = self._make_context()
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
         self._server = Server(config, self._context, tls)
@@ -157,6 +166,7 @@ class NodeParts:
         self._connect_tenants()
 
     def _connect_tenants(self) -> None:
+        """Keeps their counters and limits up to date, and lets them report their use."""
         tenants, agent = self._context.tenants, self._core.agent
         agent.usage, agent.take_slices = tenants.usage, tenants.take_slices
         tenants.report_soon = agent.changed
@@ -166,7 +176,17 @@ class NodeParts:
     def _follow_namespaces(self) -> None:
         """Gives new namespaces their counters and limits. A replica may be here before the news of it."""
         namespaces = self._traffic.namespaces
-        namespaces.follow(self._core.namespaces)
+        settings = {
+            name: (
+                space.budget_bytes,
+                space.eviction,
+                space.eviction_policy,
+                space.limits.bytes,
+                space.limits.keys,
+            )
+            for name, space in self._core.namespaces.items()
+        }
+        namespaces.follow(settings, self._clock.monotonic())
         for shard in self._core.local_replicas.shards.values():
             shard.traffic = namespaces.of(shard.entry.namespace)
         limits = {name: space.limits for name, space in self._core.namespaces.items()}
@@ -425,6 +445,7 @@ class NodeParts:
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         keeper = MemoryKeeper(self._core, self._measure_memory, self._reads_memory_reports, self._fit_buffers)
         background.append(keeper.run())
+        background.append(self._mark_namespaces())
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         for work in background:
@@ -454,6 +475,11 @@ class NodeParts:
         self._server.calls.share = streams_share
         self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share
         self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
+
+    async def _mark_namespaces(self) -> None:
+        while True:
+            await asyncio.sleep(MARK_S)
+            self._traffic.namespaces.mark(self._clock.monotonic())
 
     async def _watch_replicas(self) -> None:
         replicas = stopped_replicas.StoppedReplicas(

@@ -42,6 +42,7 @@ from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.figures import ShardFigures
 from holdfast_node.shard.group_clock import median
+from holdfast_node.tenants.tenants import Tenants
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +75,9 @@ class NodeStats:
         tls: NodeCertificates | None,
         gate: Gate,
         directory: DataDirectory,
+        tenants: Tenants,
     ) -> None:
+        self._tenants = tenants
         self.backups = BackupTimes(directory)
         self._tls = tls
         self._gate = gate
@@ -322,7 +325,8 @@ class NodeStats:
         for name, space in sorted(self._core.namespaces.items()):
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
             yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
-            yield "namespace_budget_bytes", (name,), space.budget_bytes * len(led[name])
+            yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
+            yield "namespace_watches", (name,), self._tenants.watch_count(name)
             yield "namespace_evicts", (name,), float(space.eviction != Eviction.NOEVICT)
             for limit, value in space.limits._asdict().items():
                 if value:

@@ -231,12 +231,13 @@ TO_MONITOR = {
     "ExplainPlanning",
     "GetUpgrade",
     "ListHotKeys",
+    "GetNamespaceFigures",
     "GetRecoveryPlan",
 }
 FURTHER = {
     "observer": TO_MONITOR,
-    "saver": TO_MONITOR | {"GetCatalog", "ReadShard", "RecordBackup"},
-    "owner": {"SetNamespace", "DeleteNamespace"},
+    "saver": TO_MONITOR | {"GetCatalog", "ReadShard", "RecordBackup", "GetReadSample"},
+    "owner": {"SetNamespace", "DeleteNamespace", "GetNamespaceFigures", "GetReadSample"},
 }
 
 

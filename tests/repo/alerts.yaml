@@ -251,6 +251,31 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastAuditFailing", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastRightsTurnedOff", alertstate="firing", severity="critical", cluster="blue"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastInsecure", alertstate="firing", severity="warning", cluster="blue", instance="n4"}', value: 1}
+  - name: namespaces near a limit by the sum of two nodes, one at its limit, and a full cache
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n1", namespace="store"}', values: "450x10"}
+      - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="store", limit="bytes"}', values: "1000x10"}
+      - {series: 'holdfast_namespace_operations_total{cluster="blue", instance="n1", namespace="busy", kind="read"}', values: "0+2700x10"}
+      - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n2", namespace="store"}', values: "450x10"}
+      - {series: 'holdfast_namespace_limit{cluster="blue", instance="n2", namespace="store", limit="bytes"}', values: "1000x10"}
+      - {series: 'holdfast_namespace_operations_total{cluster="blue", instance="n2", namespace="busy", kind="read"}', values: "0+2700x10"}
+      - {series: 'holdfast_namespace_evicts{cluster="blue", instance="n1", namespace="store"}', values: "0x10"}
+      - {series: 'holdfast_namespace_keys{cluster="blue", instance="n1", namespace="store"}', values: "5x10"}
+      - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="store", limit="keys"}', values: "100x10"}
+      - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="busy", limit="operations_per_s"}', values: "100x10"}
+      - {series: 'holdfast_namespace_refusals_total{cluster="blue", instance="n1", namespace="busy", reason="BUSY", limit="watches"}', values: "0+5x10"}
+      - {series: 'holdfast_namespace_refusals_total{cluster="blue", instance="n1", namespace="store", reason="INVALID", limit=""}', values: "0+5x10"}
+      - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n1", namespace="cache"}', values: "1000x10"}
+      - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="cache", limit="bytes"}', values: "1000x10"}
+      - {series: 'holdfast_namespace_evicts{cluster="blue", instance="n1", namespace="cache"}', values: "1x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastNamespaceNearLimit", alertstate="firing", severity="warning", cluster="blue", namespace="store", limit="bytes"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastNamespaceNearLimit", alertstate="firing", severity="warning", cluster="blue", namespace="busy", limit="operations_per_s"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastNamespaceAtLimit", alertstate="firing", severity="warning", cluster="blue", namespace="busy", limit="watches"}', value: 1}
   - name: a recovered cluster that got no new nodes
     interval: 1m
     input_series:

@@ -130,6 +130,7 @@ STOPS_AT = {
         "holdfast._shared.protocol.shard_messages",
         "holdfast._shared.network.channels",
         "holdfast_cli.admin.*",  # only as types
+        "holdfast_cli.usage.*",  # only as types
         "holdfast_cli.placement.*",
         "holdfast_cli.backup.*",
         "holdfast_cli.recovery.*",

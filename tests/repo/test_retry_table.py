@@ -14,6 +14,7 @@ from tests.repo.sources import package_files, shown, syntax
 MAY_LIST = {
     "client/holdfast/_shared/retry.py": "the table",
     "client/holdfast/_session/router.py": "which failures make it forget a leader; it decides no retry",
+    "cachenode/holdfast_node/monitoring/namespace_traffic.py": "which errors are refusals in metrics",
 }
 PASSING = {f"Reason.{reason.name}" for reason in Reason if may_pass(reason)}
 

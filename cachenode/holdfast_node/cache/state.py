@@ -152,6 +152,16 @@ class State:
         return self._space.history.byte_count
 
     @property
+    def capacity_bytes(self) -> int:
+        """About the size at which keys are evicted. 0: they never are."""
+        policy = self._space.policy
+        if not policy.eviction.evicts:
+            return 0
+        if policy.limit.keys and self.key_count:
+            return min(policy.budget_bytes, policy.slice.keys * self.byte_count // self.key_count)
+        return policy.budget_bytes
+
+    @property
     def sealed(self) -> Sealed | None:
         """The seal under which the state is frozen; None: it is not."""
         return self._seal_state.sealed

@@ -26,6 +26,12 @@ class Histogram:
         self.counts[bisect_left(SECONDS, seconds)] += count
         self._sum += seconds * count
 
+    def copy(self) -> Histogram:
+        """The present counts."""
+        other = Histogram()
+        other.counts, other._sum = self.counts.copy(), self._sum
+        return other
+
     @property
     def total(self) -> int:
         """Number of durations."""

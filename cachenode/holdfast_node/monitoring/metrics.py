@@ -121,6 +121,7 @@ METRICS: tuple[Described, ...] = (
         ("namespace", "limit"),
         "A limit for the whole cluster: bytes, keys, operations_per_s, bytes_per_s, watches. Absent: none.",
     ),
+    Described("holdfast_namespace_watches", "gauge", ("namespace",), "Watches that clients have open here."),
     Described("holdfast_shard_keys", "gauge", ("shard",), "Keys of the shard on this node."),
     Described(
         "holdfast_shard_bytes",
@@ -288,7 +289,8 @@ METRICS: tuple[Described, ...] = (
 _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
-    *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_evicts", "namespace_limit"),
+    *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
+    *("namespace_evicts", "namespace_limit"),
 )
 
 

@@ -12,12 +12,17 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import heapq
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from holdfast.errors import Reason
 
+from holdfast_node.limits import MIB
 from holdfast_node.monitoring.histogram import Histogram
+from holdfast_node.monitoring.read_sample import ReadSample
 from holdfast_node.namespace_limits import Limits
 
 ANSWERS: Final = frozenset((Reason.CONDITION_FAILED, Reason.PREVIOUS_NOT_KEPT))
@@ -25,9 +30,14 @@ ANSWERS: Final = frozenset((Reason.CONDITION_FAILED, Reason.PREVIOUS_NOT_KEPT))
 _NO_REFUSALS: Final = ANSWERS | {Reason.NOT_LEADER, Reason.WRONG_SHARD}  # these name another node to ask
 # A refusal by a limit of the namespace names it in the `field` of its error.
 _LIMIT_BY_FIELD: Final = {f"limits.{name}": name for name in Limits._fields}
+MARK_S: Final = 5.0
+_MARKS: Final = 3
+SAMPLES_BYTES_MAX: Final = 32 * MIB
+"""Of all namespaces together."""
 
 
-class NamespaceTraffic:
+@dataclass(slots=True)
+class Counts:
     """The counters of one namespace.
 
     Attributes:
@@ -36,12 +46,39 @@ class NamespaceTraffic:
         refusals: operations by reason and limit. The limit is '' if none of the namespace was the cause.
     """
 
-    def __init__(self) -> None:
-        self.reads, self.writes = Histogram(), Histogram()
-        self.read_bytes = self.write_bytes = 0
-        self.hits = self.misses = 0
-        self.evictions = self.expiries = 0
-        self.refusals: dict[tuple[str, str], int] = {}
+    reads: Histogram = field(default_factory=Histogram)
+    writes: Histogram = field(default_factory=Histogram)
+    read_bytes: int = 0
+    write_bytes: int = 0
+    hits: int = 0
+    misses: int = 0
+    evictions: int = 0
+    expiries: int = 0
+    refusals: dict[tuple[str, str], int] = field(default_factory=dict)
+
+    def copy(self) -> Counts:
+        """The present values."""
+        return Counts(
+            self.reads.copy(), self.writes.copy(), self.read_bytes, self.write_bytes, self.hits, self.misses,
+            self.evictions, self.expiries, self.refusals.copy(),
+        )  # fmt: skip
+
+
+class NamespaceTraffic(Counts):
+    """The running counters of one namespace, and its sample.
+
+    Attributes:
+        marks: the counts at the last few calls of `Namespaces.mark`, each with its monotonic time.
+        settings: those under which the sample was taken.
+    """
+
+    __slots__ = ("marks", "sample", "settings")
+
+    def __init__(self, now: float = 0.0) -> None:
+        super().__init__()
+        self.marks = deque([(now, Counts())], maxlen=_MARKS)
+        self.sample = ReadSample()
+        self.settings: object = None
 
     def refused(self, reason: int, field: str, count: int = 1) -> None:
         """Counts operations whose client gets an error with this reason and field."""
@@ -61,6 +98,26 @@ class Namespaces:
         """The counters of a namespace. Those of an unknown one are never shown."""
         return self.by_name.get(name, self._unknown)
 
-    def follow(self, names: Iterable[str]) -> None:
-        """Adds the namespaces that are new, and forgets those that are not named."""
-        self.by_name = {name: self.by_name.get(name) or NamespaceTraffic() for name in names}
+    def follow(self, settings: Mapping[str, object], now: float) -> None:
+        """Adds the namespaces that are new, and forgets those that are not named.
+
+        settings: of each, what decides its hit ratio. After a change its sample starts again.
+        """
+        self.by_name = {name: self.by_name.get(name) or NamespaceTraffic(now) for name in settings}
+        for name, traffic in self.by_name.items():
+            if traffic.settings != settings[name]:
+                traffic.settings, traffic.sample = settings[name], ReadSample()
+
+    def mark(self, now: float) -> None:
+        """Call every MARK_S. Notes the counts for recent rates, and trims the samples, the oldest first."""
+        for traffic in self.by_name.values():
+            traffic.marks.append((now, traffic.copy()))
+        samples = [traffic.sample for traffic in self.by_name.values() if traffic.sample.size_bytes]
+        excess = sum(sample.size_bytes for sample in samples) - SAMPLES_BYTES_MAX
+        oldest = [(sample.chunks[0].ended_ms, at) for at, sample in enumerate(samples)]
+        heapq.heapify(oldest)
+        while excess > 0:
+            sample = samples[at := heapq.heappop(oldest)[1]]
+            excess -= sample.drop_oldest()
+            if sample.size_bytes:
+                heapq.heappush(oldest, (sample.chunks[0].ended_ms, at))

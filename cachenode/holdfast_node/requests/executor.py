@@ -288,7 +288,7 @@ class Executor:
 
         def reply(outcome: Outcomes | HoldfastError, applied_index: int) -> None:
             if not isinstance(outcome, HoldfastError):
-                shard.traffic.write_bytes += size_bytes
+                shard.count_writes(ops, outcome, size_bytes)
             batch.reply(Reply(batch, shard, ops, outcome, applied_index, owed))
 
         done: WriteDone = reply

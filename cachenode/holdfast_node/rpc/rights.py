@@ -51,7 +51,8 @@ _FOR_MONITORS: Final = frozenset((
 ))  # fmt: skip
 _FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard", "Backup/RecordBackup"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))
-_NOT_RECORDED: Final = _FOR_ANY_USER | _FOR_MONITORS | {
+_FOR_NAMESPACE_READERS: Final = frozenset(("Placement/GetNamespaceFigures", "Placement/GetReadSample"))
+_NOT_RECORDED: Final = _FOR_ANY_USER | _FOR_MONITORS | _FOR_NAMESPACE_READERS | {
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",
     "Backup/WriteRecords",
 }  # fmt: skip
@@ -61,19 +62,23 @@ REQUEST_BYTES_MAX: Final = 16 << 10
 
 def authorize(caller: Caller, method: str, request: Any) -> None:
     """Raises HoldfastError unless the caller may call a method outside of DATA."""
-    role = _lacking(caller.grants(method), method, request)
-    if role:
-        raise caller.denied(f"call {method}, which needs the role {role}", {"act": method})
+    if lacking := _lacking(caller.grants(method), method, request):
+        raise caller.denied(f"call {method}, which needs {lacking}", {"act": method})
 
 
 def _lacking(grants: Grants, method: str, request: Any) -> str:
     if grants.is_admin or method in _FOR_ANY_USER:
         return ""
     if method in _FOR_MONITORS:
-        return "" if grants.may_monitor else "monitor"
+        return "" if grants.may_monitor else "the role monitor"
+    if method in _FOR_NAMESPACE_READERS:
+        # A guessed key can be checked against a sample, so monitors get only the figures.
+        is_open = grants.may_monitor and method == "Placement/GetNamespaceFigures"
+        may_read = b"" in grants.to_keys(request.name).read
+        return "" if is_open or may_read else "the right to read all keys of the namespace"
     if method in _FOR_BACKUPS:
-        return "" if grants.may_monitor and b"" in grants.to_keys(ALL).read else "backup"
-    return "" if method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name) else "admin"
+        return "" if grants.may_monitor and b"" in grants.to_keys(ALL).read else "the role backup"
+    return "" if method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name) else "the role admin"
 
 
 @contextlib.contextmanager

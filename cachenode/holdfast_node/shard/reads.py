@@ -358,7 +358,7 @@ class Reads:
         if within and bytes_max < 0:
             found -= results.pop()[2] is not None  # type: ignore[index]  # an OpResult so far
         taken = ops if len(results) == len(ops) else ops[: len(results)]
-        self._count(taken, results, found)
+        self._count(taken, results, found, now_ms)
         if taken:
             self._note_reads(taken, results)
         if self._entry.range.end:
@@ -367,9 +367,9 @@ class Reads:
             self._refuse_superseded(taken, read.token, results)
         return results
 
-    def _count(self, ops: list[Op], results: Results, hits: int) -> None:
+    def _count(self, ops: list[Op], results: Results, hits: int, now_ms: int) -> None:
         """hits: those of single Gets."""
-        traffic = self._shard.traffic
+        traffic, misses = self._shard.traffic, 0
         if hits < len(ops):
             misses = sum(1 for op in ops if op.kind == GET) - hits
             for result in results:
@@ -381,6 +381,10 @@ class Reads:
             traffic.misses += misses
         self.hits += hits
         traffic.hits += hits
+        if hits or misses:
+            traffic.sample.note_reads(
+                self._entry.group, self._shard.state, now_ms, ops, results, hits, misses
+            )
 
     def _hide_at(self, level: Level) -> int | None:
         if self.hide_expired_at is None or level < Level.BOUNDED:

@@ -292,6 +292,11 @@ class Shard:
         self._count(ops, self.hot_reads)
         self._reads.read(level, bound_ms, or_linearizable, ops, token, deadline, done, after, ready)
 
+    def count_writes(self, ops: list[Op], outcomes: Outcomes, size_bytes: int) -> None:
+        """Adds writes that were just applied to the figures and the sample of the namespace."""
+        self.traffic.write_bytes += size_bytes
+        self.traffic.sample.note_writes(self.entry.group, self.state, self.state.stamp_ms, ops, outcomes)
+
     def prove(self, done: Callable[[HoldfastError | None], None]) -> None:
         """See watcher.Source.prove. Works as a linearizable read without operations."""
 

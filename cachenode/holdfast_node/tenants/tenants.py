@@ -79,6 +79,10 @@ class Tenants:
         """The tenant of a request, which makes it active."""
         return self._used.get(namespace) or self._use(namespace)
 
+    def watch_count(self, namespace: str) -> int:
+        """The watches that clients have open on this node. Asking makes no tenant active."""
+        return self._all.get(namespace, self.strangers).watches.count
+
     def _new(self, name: str) -> Tenant:
         return Tenant(name, self._now, lambda: self.report_soon())  # noqa: PLW0108 - it is set later
 

@@ -11,12 +11,15 @@ from holdfast_cli.commands import CommandError, Options, cluster_options, dry_ru
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES
-from holdfast_cli.placement.calls import print_change, request
-from holdfast_cli.placement.messages import json_fields, word
+from holdfast_cli.placement.calls import ask_placement, print_change, request
+from holdfast_cli.placement.messages import eviction_name, json_fields, with_defaults
 from holdfast_cli.placement.namespace_limits import limit_fields, limit_options, limit_texts, take_limits
+from holdfast_cli.usage import advise, figures
 
 if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Namespace
+
+    from holdfast_cli.placement.client import PlacementClient
 
 EXAMPLES = """
 # List all namespaces with their policies and sizes
@@ -32,7 +35,7 @@ $ holdfast namespace list
 """
 
 _SHOW = """
-# Show the policy of one namespace
+# Show the policy, hit ratio, operations and refusals of one namespace
 $ holdfast namespace show default
 """
 
@@ -83,29 +86,22 @@ def register(root: click.Group) -> None:
     verb(group, "create", _CREATE)(create)
     verb(group, "set", _SET)(set_policy)
     verb(group, "show", _SHOW)(show)
+    verb(group, "advise", advise.EXAMPLES)(advise.advise)
     verb(group, "delete", _DELETE)(delete)
-
-
-def _with_defaults(namespace: Namespace) -> Namespace:
-    """Fills in the settings for which a server sends 0 to mean the default."""
-    namespace.eviction = namespace.eviction or namespace.EVICTION_CLOCK
-    namespace.replicas = namespace.replicas or 3
-    namespace.unit_separator = namespace.unit_separator or b"/"
-    return namespace
 
 
 def _namespaces(options: Options) -> list[Namespace]:
     answer = request(options, "ListNamespaces")
     if answer.warning and not options.is_json:
         note(f"warning: this is one node's copy, because {answer.warning}")
-    return sorted(map(_with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
+    return sorted(map(with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
 
 
 def namespace_fields(namespace: Namespace) -> dict[str, Any]:
     """The JSON fields of a namespace. A null budget is the default budget."""
     return {
         **json_fields(namespace, "name budget_bytes?"),
-        "eviction": _eviction_name(namespace),
+        "eviction": eviction_name(namespace),
         **json_fields(namespace, "strict_ttl replicas unit_parts unit_separator"),
         **json_fields(namespace, "hashed shards"),
         "keys": None if namespace.uncounted_shards else namespace.keys,
@@ -113,11 +109,6 @@ def namespace_fields(namespace: Namespace) -> dict[str, Any]:
         "uncounted_shards": namespace.uncounted_shards,
         **limit_fields(namespace),
     }
-
-
-def _eviction_name(namespace: Namespace) -> str:
-    evicts = namespace.eviction == namespace.EVICTION_CLOCK
-    return namespace.eviction_policy if evicts and namespace.eviction_policy else word(namespace, "eviction")
 
 
 def _eviction_fields(name: str | None, noevict: bool | None) -> dict[str, str]:
@@ -135,7 +126,7 @@ def _eviction_fields(name: str | None, noevict: bool | None) -> dict[str, str]:
 
 def _policy_text(namespace: Namespace) -> str:
     budget = size_text(namespace.budget_bytes) if namespace.budget_bytes else "default"
-    words = [f"eviction {_eviction_name(namespace)}", f"budget {budget}", f"{namespace.replicas} replicas"]
+    words = [f"eviction {eviction_name(namespace)}", f"budget {budget}", f"{namespace.replicas} replicas"]
     if namespace.limits.bytes:  # it takes the place of the budget
         words.remove(f"budget {budget}")
     if namespace.unit_parts:
@@ -168,17 +159,21 @@ def _content_texts(namespace: Namespace) -> tuple[str | None, str | None]:
 @click.argument("name")
 @cluster_options
 def show(options: Options, name: str) -> None:
-    """Shows one namespace with its policy and size."""
-    known = _namespaces(options)
-    found = next((entry for entry in known if entry.name == name), None)
-    if found is None:
-        names = ", ".join(entry.name for entry in known) or "none"
-        raise CommandError(f"no namespace {name!r}; the namespaces are {names}")
+    """Shows one namespace with its policy, its use of limits, and its figures.
+
+    The figures are sums over all nodes. Recent ones cover the last 10 to 15 seconds. Totals count from the
+    start of each node.
+    """
+
+    async def ask(placement: PlacementClient) -> tuple[dict[str, Any], dict[str, Any]]:
+        return namespace_fields(await placement.namespace(name)), await figures.fetch(placement, name)
+
+    settings, found = ask_placement(options, ask)
     if options.is_json:
-        print_json(namespace_fields(found))
+        print_json(settings | found)
         return
-    rows = [(field.replace("_", " "), value) for field, value in namespace_fields(found).items()]
-    print_table(("FIELD", "VALUE"), rows)
+    print_table(("FIELD", "VALUE"), [(field.replace("_", " "), value) for field, value in settings.items()])
+    figures.print_figures(settings | found)
 
 
 def _change(options: Options, method: str, text: str, **fields: Any) -> None:
@@ -195,7 +190,7 @@ def _change(options: Options, method: str, text: str, **fields: Any) -> None:
             f"the cluster evicts by clock and not by {asked}, because it runs an older release; the other"
             " settings apply. See `holdfast cluster upgrade`"
         )
-    found = namespace_fields(_with_defaults(changed.namespace))
+    found = namespace_fields(with_defaults(changed.namespace))
     print_change(options, found, changed.explanation, text, dry_run=fields["dry_run"])
 
 

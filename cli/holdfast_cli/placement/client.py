@@ -8,12 +8,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 import grpc.aio
+from holdfast._shared.network.channels import refusal_of
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.shard_messages import shard_of
+from holdfast.errors import Reason, error
 from holdfast.v1 import placement_pb2
 
+from holdfast_cli.commands import CommandError
 from holdfast_cli.placement.connection import ENDPOINT_TIMEOUT_S, PlacementConnection
-from holdfast_cli.placement.messages import word
+from holdfast_cli.placement.messages import with_defaults, word
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard, ShardMap
@@ -108,6 +111,29 @@ class PlacementClient(PlacementConnection):
             )
         except grpc.aio.AioRpcError:
             return None
+
+    async def namespace(self, name: str) -> placement_pb2.Namespace:
+        """One namespace with its settings and size. Raises CommandError if there is none."""
+        answer = await self.ask("ListNamespaces")
+        if answer.warning:
+            self.warnings = (f"this is one node's copy, because {answer.warning}",)
+        known: dict[str, placement_pb2.Namespace] = {entry.name: entry for entry in answer.namespaces}
+        if name not in known:
+            names = ", ".join(sorted(known)) or "none"
+            raise CommandError(f"no namespace {name!r}; the namespaces are {names}")
+        return with_defaults(known[name])
+
+    async def read_sample(self, name: str, node: int) -> Any:
+        """A node's sample of a namespace, by way of the endpoint that answered last. Raises HoldfastError.
+
+        It is too large for the short time of a query.
+        """
+        request, address = placement_pb2.GetReadSampleRequest(name=name, node=node), self._endpoints[0]
+        try:
+            return await self.stub(address).GetReadSample(request, timeout=self.timeout_s)
+        except grpc.aio.AioRpcError as failure:
+            lost = error(Reason.STOPPED, f"{address} did not send it: {failure.details()}")
+            raise refusal_of(failure) or lost from None
 
     async def digests(self, node: placement_pb2.Node, at: Mapping[int, int]) -> list[NodeReplica]:
         """The replicas of these groups on a node, with digests. Empty if the node stops answering.

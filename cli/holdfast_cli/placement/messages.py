@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from holdfast_cli.output import bytes_field
 
 if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import Node, Plan
+    from holdfast.v1.placement_pb2 import Namespace, Node, Plan
 
 
 def json_fields(message: Any, names: str = "") -> dict[str, Any]:
@@ -57,6 +57,20 @@ def _json_value(field: Any, value: Any) -> Any:
 def word(message: Any, name: str) -> str:
     """An enum field as commands print it: `split-by-size` for POLICY_SPLIT_BY_SIZE."""
     return str(json_fields(message, name)[name])
+
+
+def with_defaults(namespace: Namespace) -> Namespace:
+    """Fills in the settings for which a server sends 0 to mean the default."""
+    namespace.eviction = namespace.eviction or namespace.EVICTION_CLOCK
+    namespace.replicas = namespace.replicas or 3
+    namespace.unit_separator = namespace.unit_separator or b"/"
+    return namespace
+
+
+def eviction_name(namespace: Namespace) -> str:
+    """The name of its eviction policy, or noevict."""
+    evicts = namespace.eviction == namespace.EVICTION_CLOCK
+    return namespace.eviction_policy if evicts and namespace.eviction_policy else word(namespace, "eviction")
 
 
 def node_state(node: Node) -> str:

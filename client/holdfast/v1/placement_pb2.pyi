@@ -553,6 +553,331 @@ class HotKey(_message.Message):
 Global___HotKey: _TypeAlias = HotKey  # noqa: Y015
 
 @_typing.final
+class GetNamespaceFiguresRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetNamespaceFiguresRequest: _TypeAlias = GetNamespaceFiguresRequest  # noqa: Y015
+
+@_typing.final
+class GetNamespaceFiguresResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: _builtins.int
+    LATENCY_BOUNDS_S_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeFigures]:
+        """Each event is counted by one node, so their sum is the figure of the cluster."""
+
+    @_builtins.property
+    def latency_bounds_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """The upper bounds of the buckets of latency, seconds. One more bucket has no bound."""
+
+    def __init__(
+        self,
+        *,
+        nodes: _abc.Iterable[Global___NodeFigures] | None = ...,
+        latency_bounds_s: _abc.Iterable[_builtins.float] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["latency_bounds_s", b"latency_bounds_s", "nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetNamespaceFiguresResponse: _TypeAlias = GetNamespaceFiguresResponse  # noqa: Y015
+
+@_typing.final
+class NodeFigures(_message.Message):
+    """What one node has counted for a namespace."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    EARLIER_FIELD_NUMBER: _builtins.int
+    EARLIER_MS_AGO_FIELD_NUMBER: _builtins.int
+    WATCHES_FIELD_NUMBER: _builtins.int
+    node: _builtins.int
+    problem: _builtins.str
+    """Why the node has given no figures, for people. Empty: it has."""
+    earlier_ms_ago: _builtins.int
+    watches: _builtins.int
+    """Open now."""
+    @_builtins.property
+    def total(self) -> Global___NamespaceCounts:
+        """Since the node started, or the namespace was created."""
+
+    @_builtins.property
+    def earlier(self) -> Global___NamespaceCounts:
+        """The total as it was 10 to 15 s ago, or at its start if that is later. The difference gives recent rates."""
+
+    def __init__(
+        self,
+        *,
+        node: _builtins.int = ...,
+        problem: _builtins.str = ...,
+        total: Global___NamespaceCounts | None = ...,
+        earlier: Global___NamespaceCounts | None = ...,
+        earlier_ms_ago: _builtins.int = ...,
+        watches: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "total", b"total"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "earlier_ms_ago", b"earlier_ms_ago", "node", b"node", "problem", b"problem", "total", b"total", "watches", b"watches"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeFigures: _TypeAlias = NodeFigures  # noqa: Y015
+
+@_typing.final
+class NamespaceCounts(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Refusals(_message.Message):
+        """Operations that failed for one cause."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        REASON_FIELD_NUMBER: _builtins.int
+        LIMIT_FIELD_NUMBER: _builtins.int
+        COUNT_FIELD_NUMBER: _builtins.int
+        reason: _builtins.str
+        """The name of a Reason, such as BUSY."""
+        limit: _builtins.str
+        """The field of NamespaceLimits that was reached. Empty: none."""
+        count: _builtins.int
+        def __init__(
+            self,
+            *,
+            reason: _builtins.str = ...,
+            limit: _builtins.str = ...,
+            count: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "limit", b"limit", "reason", b"reason"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    READS_FIELD_NUMBER: _builtins.int
+    WRITES_FIELD_NUMBER: _builtins.int
+    READ_BYTES_FIELD_NUMBER: _builtins.int
+    WRITE_BYTES_FIELD_NUMBER: _builtins.int
+    HITS_FIELD_NUMBER: _builtins.int
+    MISSES_FIELD_NUMBER: _builtins.int
+    EVICTIONS_FIELD_NUMBER: _builtins.int
+    EXPIRIES_FIELD_NUMBER: _builtins.int
+    REFUSALS_FIELD_NUMBER: _builtins.int
+    read_bytes: _builtins.int
+    """Of the results of reads, and of the requests of writes."""
+    write_bytes: _builtins.int
+    hits: _builtins.int
+    """Gets that found their key, and those that did not."""
+    misses: _builtins.int
+    evictions: _builtins.int
+    """Keys."""
+    expiries: _builtins.int
+    @_builtins.property
+    def reads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Operations that were carried out, for each bucket of latency."""
+
+    @_builtins.property
+    def writes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceCounts.Refusals]: ...
+    def __init__(
+        self,
+        *,
+        reads: _abc.Iterable[_builtins.int] | None = ...,
+        writes: _abc.Iterable[_builtins.int] | None = ...,
+        read_bytes: _builtins.int = ...,
+        write_bytes: _builtins.int = ...,
+        hits: _builtins.int = ...,
+        misses: _builtins.int = ...,
+        evictions: _builtins.int = ...,
+        expiries: _builtins.int = ...,
+        refusals: _abc.Iterable[Global___NamespaceCounts.Refusals] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evictions", b"evictions", "expiries", b"expiries", "hits", b"hits", "misses", b"misses", "read_bytes", b"read_bytes", "reads", b"reads", "refusals", b"refusals", "write_bytes", b"write_bytes", "writes", b"writes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NamespaceCounts: _TypeAlias = NamespaceCounts  # noqa: Y015
+
+@_typing.final
+class GetReadSampleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    node: _builtins.int
+    """0: the answering node."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        node: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetReadSampleRequest: _TypeAlias = GetReadSampleRequest  # noqa: Y015
+
+@_typing.final
+class GetReadSampleResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHUNKS_FIELD_NUMBER: _builtins.int
+    IS_CUT_FIELD_NUMBER: _builtins.int
+    is_cut: _builtins.bool
+    """The node has dropped older chunks."""
+    @_builtins.property
+    def chunks(self) -> _containers.RepeatedCompositeFieldContainer[Global___SampleChunk]:
+        """The oldest first."""
+
+    def __init__(
+        self,
+        *,
+        chunks: _abc.Iterable[Global___SampleChunk] | None = ...,
+        is_cut: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "is_cut", b"is_cut"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetReadSampleResponse: _TypeAlias = GetReadSampleResponse  # noqa: Y015
+
+@_typing.final
+class SampleChunk(_message.Message):
+    """A part of a sample. A key is sampled if its fingerprint, the CRC-32 of its place, modulo 65521 is below the
+    threshold of its shard.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ShardsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___SampledShard: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___SampledShard | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    BEGAN_MS_FIELD_NUMBER: _builtins.int
+    ENDED_MS_FIELD_NUMBER: _builtins.int
+    IS_PAUSED_FIELD_NUMBER: _builtins.int
+    HITS_FIELD_NUMBER: _builtins.int
+    MISSES_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    began_ms: _builtins.int
+    """By the clocks of the groups, ms since 1970."""
+    ended_ms: _builtins.int
+    is_paused: _builtins.bool
+    """The node sampled no keys in this time, to limit its work."""
+    hits: _builtins.int
+    """Of all keys, sampled or not."""
+    misses: _builtins.int
+    events: _builtins.bytes
+    """20 bytes each, little-endian: ms after began_ms (int32); revisions after that of its shard (uint32); the low
+    bits of the group (uint16); the time to live in seconds (float16, 0: none); the fingerprint (uint32);
+    4 * size + kind (uint32). The size counts as for the budget, 0: not known. Kinds: 0 write, 1 delete, 2 miss, 3 hit.
+    """
+    @_builtins.property
+    def shards(self) -> _containers.MessageMap[_builtins.int, Global___SampledShard]:
+        """By group. A shard with much room is not sampled."""
+
+    def __init__(
+        self,
+        *,
+        began_ms: _builtins.int = ...,
+        ended_ms: _builtins.int = ...,
+        is_paused: _builtins.bool = ...,
+        hits: _builtins.int = ...,
+        misses: _builtins.int = ...,
+        shards: _abc.Mapping[_builtins.int, Global___SampledShard] | None = ...,
+        events: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_ms", b"began_ms", "ended_ms", b"ended_ms", "events", b"events", "hits", b"hits", "is_paused", b"is_paused", "misses", b"misses", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SampleChunk: _TypeAlias = SampleChunk  # noqa: Y015
+
+@_typing.final
+class SampledShard(_message.Message):
+    """A shard when a chunk first sampled it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    THRESHOLD_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    CAPACITY_BYTES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    threshold: _builtins.int
+    """1..65521."""
+    keys: _builtins.int
+    bytes: _builtins.int
+    capacity_bytes: _builtins.int
+    """At this size it evicts, because of its budget or its share of a limit."""
+    revision: _builtins.int
+    def __init__(
+        self,
+        *,
+        threshold: _builtins.int = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        capacity_bytes: _builtins.int = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "capacity_bytes", b"capacity_bytes", "keys", b"keys", "revision", b"revision", "threshold", b"threshold"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SampledShard: _TypeAlias = SampledShard  # noqa: Y015
+
+@_typing.final
 class TransferLeaderRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -60,6 +60,16 @@ class PlacementStub(object):
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysResponse.FromString,
                 _registered_method=True)
+        self.GetNamespaceFigures = channel.unary_unary(
+                '/holdfast.v1.Placement/GetNamespaceFigures',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.GetNamespaceFiguresRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.GetNamespaceFiguresResponse.FromString,
+                _registered_method=True)
+        self.GetReadSample = channel.unary_unary(
+                '/holdfast.v1.Placement/GetReadSample',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.GetReadSampleRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.GetReadSampleResponse.FromString,
+                _registered_method=True)
         self.TransferLeader = channel.unary_unary(
                 '/holdfast.v1.Placement/TransferLeader',
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.TransferLeaderRequest.SerializeToString,
@@ -195,6 +205,22 @@ class PlacementServicer(object):
 
     def ListHotKeys(self, request, context):
         """The keys that the answering node was asked for most within the last second.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetNamespaceFigures(self, request, context):
+        """What each node has counted for a namespace. The answering node asks the others, and waits about a second for
+        them. Needs the right to monitor, or to read all keys of the namespace.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetReadSample(self, request, context):
+        """One node's sample of the latest reads and writes of a namespace, up to about 5 MiB. It has no keys or values,
+        but a guessed key can be checked against it. So it needs the right to read all keys of the namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -373,6 +399,16 @@ def add_PlacementServicer_to_server(servicer, server):
                     servicer.ListHotKeys,
                     request_deserializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_placement__pb2.ListHotKeysResponse.SerializeToString,
+            ),
+            'GetNamespaceFigures': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetNamespaceFigures,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.GetNamespaceFiguresRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.GetNamespaceFiguresResponse.SerializeToString,
+            ),
+            'GetReadSample': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetReadSample,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.GetReadSampleRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.GetReadSampleResponse.SerializeToString,
             ),
             'TransferLeader': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeader,
@@ -589,6 +625,60 @@ class Placement(object):
             '/holdfast.v1.Placement/ListHotKeys',
             holdfast_dot_v1_dot_placement__pb2.ListHotKeysRequest.SerializeToString,
             holdfast_dot_v1_dot_placement__pb2.ListHotKeysResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetNamespaceFigures(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/GetNamespaceFigures',
+            holdfast_dot_v1_dot_placement__pb2.GetNamespaceFiguresRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.GetNamespaceFiguresResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetReadSample(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/GetReadSample',
+            holdfast_dot_v1_dot_placement__pb2.GetReadSampleRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.GetReadSampleResponse.FromString,
             options,
             channel_credentials,
             insecure,

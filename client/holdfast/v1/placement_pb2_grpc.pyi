@@ -43,6 +43,14 @@ class PlacementStub:
     """The replicas on the answering node, with their Raft state."""
     ListHotKeys: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListHotKeysRequest, _placement_pb2.ListHotKeysResponse]
     """The keys that the answering node was asked for most within the last second."""
+    GetNamespaceFigures: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetNamespaceFiguresRequest, _placement_pb2.GetNamespaceFiguresResponse]
+    """What each node has counted for a namespace. The answering node asks the others, and waits about a second for
+    them. Needs the right to monitor, or to read all keys of the namespace.
+    """
+    GetReadSample: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetReadSampleRequest, _placement_pb2.GetReadSampleResponse]
+    """One node's sample of the latest reads and writes of a namespace, up to about 5 MiB. It has no keys or values,
+    but a guessed key can be checked against it. So it needs the right to read all keys of the namespace.
+    """
     TransferLeader: _grpc.UnaryUnaryMultiCallable[_placement_pb2.TransferLeaderRequest, _placement_pb2.TransferLeaderResponse]
     """Transfers the leadership of a shard, or of the placement group, to another replica. Returns when that one
     leads. Call the node that leads; others answer NOT_LEADER and name it.
@@ -111,6 +119,14 @@ class PlacementAsyncStub(PlacementStub):
     """The replicas on the answering node, with their Raft state."""
     ListHotKeys: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListHotKeysRequest, _placement_pb2.ListHotKeysResponse]  # type: ignore[assignment]
     """The keys that the answering node was asked for most within the last second."""
+    GetNamespaceFigures: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetNamespaceFiguresRequest, _placement_pb2.GetNamespaceFiguresResponse]  # type: ignore[assignment]
+    """What each node has counted for a namespace. The answering node asks the others, and waits about a second for
+    them. Needs the right to monitor, or to read all keys of the namespace.
+    """
+    GetReadSample: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetReadSampleRequest, _placement_pb2.GetReadSampleResponse]  # type: ignore[assignment]
+    """One node's sample of the latest reads and writes of a namespace, up to about 5 MiB. It has no keys or values,
+    but a guessed key can be checked against it. So it needs the right to read all keys of the namespace.
+    """
     TransferLeader: _aio.UnaryUnaryMultiCallable[_placement_pb2.TransferLeaderRequest, _placement_pb2.TransferLeaderResponse]  # type: ignore[assignment]
     """Transfers the leadership of a shard, or of the placement group, to another replica. Returns when that one
     leads. Call the node that leads; others answer NOT_LEADER and name it.
@@ -200,6 +216,26 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.ListHotKeysResponse, _abc.Awaitable[_placement_pb2.ListHotKeysResponse]]:
         """The keys that the answering node was asked for most within the last second."""
+
+    @_abc_1.abstractmethod
+    def GetNamespaceFigures(
+        self,
+        request: _placement_pb2.GetNamespaceFiguresRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.GetNamespaceFiguresResponse, _abc.Awaitable[_placement_pb2.GetNamespaceFiguresResponse]]:
+        """What each node has counted for a namespace. The answering node asks the others, and waits about a second for
+        them. Needs the right to monitor, or to read all keys of the namespace.
+        """
+
+    @_abc_1.abstractmethod
+    def GetReadSample(
+        self,
+        request: _placement_pb2.GetReadSampleRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.GetReadSampleResponse, _abc.Awaitable[_placement_pb2.GetReadSampleResponse]]:
+        """One node's sample of the latest reads and writes of a namespace, up to about 5 MiB. It has no keys or values,
+        but a guessed key can be checked against it. So it needs the right to read all keys of the namespace.
+        """
 
     @_abc_1.abstractmethod
     def TransferLeader(

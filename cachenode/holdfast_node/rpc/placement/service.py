@@ -29,6 +29,7 @@ from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, s
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
+from holdfast_node.rpc.placement.usage import UsageCalls
 from holdfast_node.shard.figures import ShardFigures
 
 HOT_KEYS_MAX = 1000
@@ -63,6 +64,7 @@ class PlacementService:
         self._leader = leader = LeaderCalls(context, core, forwarder)
         self._admin = PlacementAdmin(context, core, leader)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
+        self._usage = UsageCalls(context, core, forwarder)
         self._digests = DigestComputer()
         self._background_digests = DigestComputer(background=True)
         self._polled_digests = PolledDigests(self._digests)
@@ -77,7 +79,8 @@ class PlacementService:
             "ListHotKeys": self.list_hot_keys,
             "TransferLeader": self.transfer_leader,
         }
-        return methods_of(pb, "Placement", own | self._admin.handlers() | self._upgrade.handlers())
+        others = self._admin.handlers() | self._upgrade.handlers() | self._usage.handlers()
+        return methods_of(pb, "Placement", own | others)
 
     async def get_map(self, request: pb.GetMapRequest, call: Call) -> pb.GetMapResponse:
         routing, caller = self._context.routing, call.caller

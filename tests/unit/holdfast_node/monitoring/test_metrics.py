@@ -71,10 +71,10 @@ def test_counters_show_what_was_counted() -> None:
 def test_only_namespaces_of_the_cluster_have_series() -> None:
     """A request for an unknown name makes none, and those of a deleted namespace go."""
     traffic = Traffic()
-    traffic.namespaces.follow(["kept", "deleted"])
+    traffic.namespaces.follow({"kept": 1, "deleted": 1}, 0.0)
     for name in ("kept", "deleted", "unknown"):
         traffic.namespaces.of(name).reads.add(0.001, 3)
-    traffic.namespaces.follow(["kept"])
+    traffic.namespaces.follow({"kept": 1}, 0.0)
 
     found = samples(traffic)
 
@@ -85,7 +85,7 @@ def test_only_namespaces_of_the_cluster_have_series() -> None:
 def test_a_refusal_has_its_reason_and_its_limit() -> None:
     """Other fields make no labels, and redirects and failed conditions are no refusals."""
     traffic = Traffic()
-    traffic.namespaces.follow(["shop"])
+    traffic.namespaces.follow({"shop": 1}, 0.0)
     shop = traffic.namespaces.of("shop")
     shop.refused(Reason.BUSY, "limits.operations_per_s", 2)
     shop.refused(Reason.INVALID, "txn.then.17.key")

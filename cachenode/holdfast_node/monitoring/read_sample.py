@@ -1,0 +1,224 @@
+"""A bounded record of what happens to a sample of a namespace's keys, for `holdfast namespace advise`.
+
+A key is in the sample if its fingerprint, a CRC-32, modulo MODULUS is below a threshold. So all nodes choose
+the same keys, and see each use of them. The threshold lets about KEYS keys of a full cache pass.
+The node only records. The command line simulates: holdfast_cli/usage/simulation.py.
+
+Invariants:
+- No key and no value is kept.
+- A shard below a quarter of its capacity is not sampled: half of that would hold all its keys too.
+- A namespace keeps at most BYTES_MAX. When it has done MINUTE_WORK_MAX, it pauses until the next full minute,
+  as the other nodes do. So the busiest namespace costs about 1 % of a core.
+
+Revisions order the events of different nodes. Times are those of the group's clock, in ms.
+Source: Waldspurger et al., "Efficient MRC construction with SHARDS" (2015).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+from zlib import crc32
+
+from holdfast_node.cache.op import COMPARE_AND_SET, DELETE, GET, INCREMENT, PUT, TOUCH, Op, row_count
+from holdfast_node.cache.results import OpResult
+from holdfast_node.limits import KEY_OVERHEAD_BYTES, MIB
+
+KEYS: Final = 4000
+SHARD_KEYS_MIN: Final = 250
+"""A simulation of fewer keys says little."""
+MODULUS: Final = 65_521
+"""A prime. A CRC is linear, so its own bits are biased for keys that differ in a few digits."""
+BYTES_MAX: Final = 5 * MIB
+AGE_MS_MAX: Final = 24 * 3_600_000
+MINUTE_WORK_MAX: Final = 5_500_000
+"""Each key that is checked counts 1, and so does each byte that is recorded."""
+CHUNK_WORK: Final = 80_000
+_OVERHEAD_BYTES: Final = 300  # of a chunk, and of each of its shards
+_MINUTE_MS: Final = 60_000
+_TTL_S_MAX: Final = 65_000  # a longer one does not fit an event, and counts as none
+
+EVENT: Final = struct.Struct("<IIHeII")
+"""See SampleChunk.events in placement.proto."""
+WRITE, REMOVAL, MISS, HIT = range(4)
+_Use = tuple[int, bytes, int, int]
+"""Kind, key, the size of the value (-1: not known), and the time to live in ms."""
+
+
+class Content(Protocol):
+    """What a shard holds, and how much it can hold."""
+
+    @property
+    def key_count(self) -> int: ...
+    @property
+    def byte_count(self) -> int: ...
+    @property
+    def capacity_bytes(self) -> int: ...
+    @property
+    def revision(self) -> int: ...
+
+
+class SampledShard(NamedTuple):
+    """A shard when a chunk first sampled it."""
+
+    threshold: int
+    keys: int
+    bytes: int
+    capacity_bytes: int
+    revision: int
+
+
+@dataclass(slots=True)
+class Chunk:
+    """A part of the sample, within one minute. See SampleChunk in placement.proto."""
+
+    began_ms: int
+    ended_ms: int
+    is_paused: bool = False
+    hits: int = 0
+    misses: int = 0
+    shards: dict[int, SampledShard] = field(default_factory=dict)
+    events: bytearray = field(default_factory=bytearray)
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.events) + _OVERHEAD_BYTES * (1 + len(self.shards))
+
+
+class ReadSample:
+    """See the module docstring.
+
+    Attributes:
+        chunks: the oldest first. The last one still grows.
+        size_bytes: of the others.
+        is_cut: older chunks were dropped.
+    """
+
+    def __init__(self) -> None:
+        self.chunks: deque[Chunk] = deque()
+        self.size_bytes = 0
+        self.is_cut = False
+        self._minute_ends_ms = 0
+        self._minute_work = self._chunk_work = 0
+        self._shard_keys = KEYS
+
+    def note_reads(
+        self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object],
+        hits: int, misses: int,
+    ) -> None:  # fmt: skip
+        """Records reads that a shard has served. hits, misses: their sums."""
+        chunk = self._chunk_at(now_ms)
+        chunk.hits += hits
+        chunk.misses += misses
+        if threshold := self._threshold(chunk, group, content):
+            self._record(group, content, now_ms, hits + misses, _reads(ops, results, threshold))
+
+    def note_writes(
+        self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object]
+    ) -> None:
+        """Records writes that a shard has applied."""
+        chunk = self._chunk_at(now_ms)
+        if threshold := self._threshold(chunk, group, content):
+            self._record(group, content, now_ms, row_count(ops), _writes(ops, results, threshold))
+
+    def drop_oldest(self) -> int:
+        """Drops a chunk, of at least two, and returns its size."""
+        size_bytes = self.chunks.popleft().size_bytes
+        self.size_bytes -= size_bytes
+        self.is_cut = True
+        return size_bytes
+
+    def _chunk_at(self, now_ms: int) -> Chunk:
+        if now_ms >= self._minute_ends_ms or self._chunk_work >= CHUNK_WORK:
+            self._begin_chunk(now_ms)
+        chunk = self.chunks[-1]
+        if now_ms > chunk.ended_ms:  # noqa: PLR1730 - `max` takes longer
+            chunk.ended_ms = now_ms
+        return chunk
+
+    def _begin_chunk(self, now_ms: int) -> None:
+        if self.chunks:
+            last = self.chunks[-1]
+            self.size_bytes += last.size_bytes
+            self._shard_keys = max(SHARD_KEYS_MIN, KEYS // max(1, len(last.shards)))
+        self._minute_work, self._chunk_work = self._minute_work + self._chunk_work, 0
+        if now_ms >= self._minute_ends_ms:
+            self._minute_ends_ms, self._minute_work = (now_ms // _MINUTE_MS + 1) * _MINUTE_MS, 0
+        self.chunks.append(Chunk(now_ms, now_ms, is_paused=self._minute_work >= MINUTE_WORK_MAX))
+        while self.size_bytes > BYTES_MAX or self.chunks[0].ended_ms < now_ms - AGE_MS_MAX:
+            self.drop_oldest()
+
+    def _threshold(self, chunk: Chunk, group: int, content: Content) -> int:
+        """0: nothing is recorded."""
+        if (known := chunk.shards.get(group)) is not None:
+            return known.threshold
+        size_bytes, capacity = content.byte_count, content.capacity_bytes
+        if 4 * size_bytes < capacity or not capacity or chunk.is_paused:
+            return 0
+        keys_when_full = max(1, content.key_count * capacity // size_bytes)
+        threshold = min(MODULUS, 1 + MODULUS * self._shard_keys // keys_when_full)
+        chunk.shards[group] = SampledShard(
+            threshold, content.key_count, size_bytes, capacity, content.revision
+        )
+        return threshold
+
+    def _record(self, group: int, content: Content, now_ms: int, keys: int, uses: Iterable[_Use]) -> None:
+        """keys: how many are checked to find these uses."""
+        chunk = self.chunks[-1]
+        before = len(chunk.events)
+        at_ms = (now_ms - chunk.began_ms) & 0xFFFFFFFF
+        revision = (content.revision - chunk.shards[group].revision) & 0xFFFFFFFF
+        for kind, key, value_bytes, ttl_ms in uses:
+            size = 0 if value_bytes < 0 else len(key) + value_bytes + KEY_OVERHEAD_BYTES
+            ttl_s = ttl_ms / 1000 if ttl_ms < 1000 * _TTL_S_MAX else 0
+            chunk.events += EVENT.pack(at_ms, revision, group & 0xFFFF, ttl_s, crc32(key), size << 2 | kind)
+        self._chunk_work += keys + len(chunk.events) - before
+
+
+def _sampled_rows(keys: Sequence[bytes], threshold: int) -> Iterator[tuple[int, bytes]]:
+    """Positions and keys. Few are sampled, so finding them again costs less than counting all."""
+    at = -1
+    for key in [key for key in keys if crc32(key) % MODULUS < threshold]:
+        at = keys.index(key, at + 1)
+        yield at, key
+
+
+def _reads(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iterator[_Use]:
+    for op, result in zip(ops, results, strict=True):
+        # By position, which is faster: 2 is `key`. That of columns is empty, and has the fingerprint 0.
+        if crc32(op[2]) % MODULUS >= threshold or not isinstance(result, OpResult):
+            continue
+        if op.kind == GET:
+            value = result.value
+            yield (MISS, op.key, -1, 0) if value is None else (HIT, op.key, len(value), result.ttl_ms)
+        elif op.many is not None and result.many is not None:
+            revisions, values, ttls, _ = result.many
+            for at, key in _sampled_rows(op.many.keys[: len(revisions)], threshold):
+                yield (HIT, key, len(values[at]), ttls[at]) if revisions[at] else (MISS, key, -1, 0)
+
+
+def _writes(ops: Sequence[Op], results: Sequence[object], threshold: int) -> Iterator[_Use]:
+    """Deletes of ranges name no keys, and are left out."""
+    for at, op in enumerate(ops):
+        if (
+            crc32(op[2]) % MODULUS >= threshold
+            or not isinstance(result := results[at], OpResult)
+            or result.error
+        ):
+            continue
+        if op.kind in (PUT, COMPARE_AND_SET, INCREMENT):
+            yield WRITE, op.key, len(op.value), op.ttl_ms
+        elif op.kind == TOUCH:
+            yield WRITE, op.key, -1, op.ttl_ms
+        elif op.kind == DELETE and op.key:
+            yield REMOVAL, op.key, -1, 0
+        elif op.txn is not None and result.txn is not None:
+            steps = op.txn.then if result.txn.succeeded else op.txn.otherwise
+            yield from _writes(steps, result.txn.results, threshold)
+        elif op.many is not None and result.many is not None:
+            for row, key in _sampled_rows(op.many.keys, threshold):
+                if result.many.revisions[row]:
+                    yield WRITE, key, len(op.many.values[row]), op.many.ttls[row] if op.many.ttls else 0

@@ -1,0 +1,111 @@
+"""GetNamespaceFigures and GetReadSample: what each node knows about the use of a namespace.
+
+The node that is asked asks the others. So a tenant needs neither the list of nodes nor a way to reach them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from holdfast.errors import HoldfastError
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.monitoring.histogram import SECONDS
+from holdfast_node.monitoring.namespace_traffic import Counts, NamespaceTraffic
+from holdfast_node.monitoring.read_sample import Chunk, ReadSample
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler
+
+FIGURES_S: Final = 1.2
+"""How long another node may take. The command line waits 2 s for all of them."""
+SAMPLE_S: Final = 10.0
+
+
+class UsageCalls:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder) -> None:
+        self._context = context
+        self._core = core
+        self._forwarder = forwarder
+
+    def handlers(self) -> dict[str, Handler]:
+        return {"GetNamespaceFigures": self._get_figures, "GetReadSample": self._get_sample}
+
+    async def _get_figures(self, request: pb.GetNamespaceFiguresRequest, call: Call) -> Any:
+        traffic, context = self._traffic_of(request.name), self._context
+        since, earlier = traffic.marks[0]
+        own = pb.NodeFigures(
+            node=context.node,
+            watches=context.tenants.watch_count(request.name),
+            total=_counts_message(traffic),
+            earlier=_counts_message(earlier),
+            earlier_ms_ago=int(1000 * (context.now() - since)),
+        )
+        others = () if call.is_forwarded else self._core.addresses.peers_of(context.node)
+        found = await asyncio.gather(*(self._figures_of(node, request, call) for node in others))
+        nodes = sorted([own, *found], key=lambda figures: figures.node)
+        return pb.GetNamespaceFiguresResponse(nodes=nodes, latency_bounds_s=SECONDS)
+
+    async def _figures_of(self, node: int, request: Any, call: Call) -> Any:
+        try:
+            return (await self._ask(node, "GetNamespaceFigures", request, call, FIGURES_S)).nodes[0]
+        except HoldfastError as problem:
+            why = "runs a release without these figures" if problem.field == "method" else problem.message
+            return pb.NodeFigures(node=node, problem=why if self._context.is_connected(node) else "is down")
+
+    async def _get_sample(self, request: pb.GetReadSampleRequest, call: Call) -> Any:
+        if request.node not in (0, self._context.node) and not call.is_forwarded:
+            return await self._ask(request.node, "GetReadSample", request, call, SAMPLE_S)
+        return sample_message(self._traffic_of(request.name).sample)
+
+    async def _ask(self, node: int, method: str, request: Any, call: Call, timeout_s: float) -> Any:
+        if not (address := self._context.address_of(node)):
+            raise messages.invalid("node", f"{node} has no known address")
+        return await self._forwarder.forward(
+            address, method, request, timeout_s, caller=call.caller.vouched()
+        )
+
+    def _traffic_of(self, name: str) -> NamespaceTraffic:
+        if (traffic := self._context.traffic.namespaces.by_name.get(name)) is None:
+            raise self._context.routing.unknown_namespace(name[:80])
+        return traffic
+
+
+def _counts_message(counts: Counts) -> pb.NamespaceCounts:
+    return pb.NamespaceCounts(
+        reads=counts.reads.counts,
+        writes=counts.writes.counts,
+        read_bytes=counts.read_bytes,
+        write_bytes=counts.write_bytes,
+        hits=counts.hits,
+        misses=counts.misses,
+        evictions=counts.evictions,
+        expiries=counts.expiries,
+        refusals=[
+            pb.NamespaceCounts.Refusals(reason=reason, limit=limit, count=count)
+            for (reason, limit), count in counts.refusals.items()
+        ],
+    )
+
+
+def sample_message(sample: ReadSample) -> pb.GetReadSampleResponse:
+    """A copy of the sample, as it is sent."""
+    return pb.GetReadSampleResponse(chunks=map(_chunk_message, sample.chunks), is_cut=sample.is_cut)
+
+
+def _chunk_message(chunk: Chunk) -> pb.SampleChunk:
+    return pb.SampleChunk(
+        began_ms=chunk.began_ms,
+        ended_ms=chunk.ended_ms,
+        is_paused=chunk.is_paused,
+        hits=chunk.hits,
+        misses=chunk.misses,
+        shards={group: pb.SampledShard(**shard._asdict()) for group, shard in chunk.shards.items()},
+        events=bytes(chunk.events),
+    )

@@ -1,0 +1,143 @@
+"""`holdfast namespace advise`: the hit ratio that a namespace would have at other sizes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import CommandError, Options, cluster_options, note
+from holdfast_cli.output import age_text, print_json, print_table, size_text
+from holdfast_cli.placement.calls import ask_placement
+from holdfast_cli.placement.messages import eviction_name
+from holdfast_cli.usage import figures, simulation
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import Namespace
+
+    from holdfast_cli.placement.client import PlacementClient
+    from holdfast_cli.usage.simulation import Prediction
+
+EXAMPLES = """
+# The hit ratio with half, twice and four times the budget
+$ holdfast namespace advise pages
+"""
+
+# A change counts if it is at least this share of the reads, and this share of the misses.
+POINTS_MIN: Final = 0.01
+MISSES_MIN: Final = 0.05
+DOUBT: Final = 0.03
+"""A simulation of the present size that is further from the measured ratio gets a warning."""
+_OPTIONS: Final = {"budget_bytes": "--budget", "max_bytes": "--max-bytes", "max_keys": "--max-keys"}
+
+
+@click.argument("name")
+@cluster_options
+def advise(options: Options, name: str) -> None:
+    """Predicts the hit ratio of a namespace at half, twice and four times its size.
+
+    The nodes keep a sample of the latest reads and writes, without keys or values. This command replays it
+    with the namespace's eviction policy. It changes nothing, and takes a few seconds.
+    """
+    namespace, samples, unanswered = ask_placement(options, lambda placement: _fetch(placement, name))
+    room_bytes, setting, size = _bound(namespace)
+    evicts = namespace.eviction != namespace.EVICTION_NOEVICT
+    is_limited = setting != "budget_bytes" and namespace.bytes and not namespace.uncounted_shards
+    limit = (room_bytes, min(1.0, namespace.bytes / room_bytes)) if is_limited else ()
+    found = simulation.predict(samples, eviction_name(namespace), *limit)
+    ratios = found.ratios if evicts else {}
+    advice = (
+        advice_of(found, setting, size)
+        if evicts
+        else "This namespace never evicts keys, so its size does not change its hit ratio."
+    )
+    if options.is_json:
+        print_json({
+            "name": name, "eviction": eviction_name(namespace), "setting": setting,
+            "measured_hit_ratio": found.measured and round(found.measured, 4),
+            "reads": found.reads, "seconds": found.seconds, "sampled_reads": found.sampled_reads,
+            "predictions": [
+                {"factor": factor, "size": int(factor * size), "hit_ratio": round(ratio, 4)}
+                for factor, ratio in ratios.items()
+            ],
+            "advice": advice, "unanswered": unanswered,
+        })  # fmt: skip
+        return
+    if ratios:
+        _print_ratios(found, setting, size)
+    click.echo(advice)
+    figures.note_unanswered(unanswered)
+
+
+async def _fetch(placement: PlacementClient, name: str) -> tuple[Namespace, list[Any], list[dict[str, Any]]]:
+    """The namespace, the samples of the nodes, and the nodes that gave none."""
+    namespace = await placement.namespace(name)
+    samples, unanswered = [], []
+    for node in (await placement.ask("GetNamespaceFigures", name=name)).nodes:
+        problem = node.problem
+        if not problem:
+            try:
+                samples.append(await placement.read_sample(name, node.node))
+            except HoldfastError as failure:
+                problem = failure.message
+        if problem:
+            unanswered.append({"node": node.node, "problem": problem})
+    if not samples:
+        raise CommandError(f"no node gave its sample: {unanswered[0]['problem']}")
+    return namespace, samples, unanswered
+
+
+def _bound(namespace: Namespace) -> tuple[float, str, int]:
+    """The setting that the namespace reaches first: how many bytes it allows, its name and its value."""
+    limits = namespace.limits
+    bound: tuple[float, str, int]
+    if limits.bytes:  # it takes the place of the budget
+        bound = limits.bytes, "max_bytes", limits.bytes
+    else:
+        bound = namespace.budget_bytes * namespace.shards, "budget_bytes", namespace.budget_bytes
+    key_bytes = namespace.bytes / namespace.keys if namespace.keys else 1
+    return min(bound, (limits.keys * key_bytes, "max_keys", limits.keys)) if limits.keys else bound
+
+
+def _size_text(setting: str, size: float) -> str:
+    return str(int(size)) if setting == "max_keys" else size_text(int(size))
+
+
+def _print_ratios(found: Prediction, setting: str, size: int) -> None:
+    rows = [
+        (
+            f"{factor:g}x", _size_text(setting, factor * size), figures.percent_text(ratio),
+            figures.percent_text(found.measured) if factor == 1 else None,
+        )
+        for factor, ratio in found.ratios.items()
+    ]  # fmt: skip
+    print_table(("SIZE", _OPTIONS[setting].removeprefix("--").upper(), "HIT RATIO", "MEASURED"), rows)
+    click.echo()
+    note(f"from {found.sampled_reads} of the {found.reads} reads in {age_text(found.seconds)}")
+    if abs(found.ratios[1] - (found.measured or 0)) > DOUBT:
+        note("warning: the simulation misses the measured ratio, so all predictions are uncertain")
+
+
+def advice_of(found: Prediction, setting: str, size: int) -> str:
+    """One sentence."""
+    if not found.ratios:
+        return (
+            f"Too few reads for advice: the sample has {found.sampled_reads} and needs {found.reads_needed},"
+            " so ask again after more traffic."
+        )
+    present = found.ratios[1]
+    noticeable = max(POINTS_MIN, MISSES_MIN * (1 - present))
+
+    def change(verb: str, factor: float) -> str:
+        return f"{verb} {_OPTIONS[setting]} to {_size_text(setting, factor * size)}"
+
+    for factor in (2, 4):
+        if (gain := found.ratios[factor] - present) >= noticeable:
+            return (
+                f"{change('Raising', factor)} would add {100 * gain:.1f} points"
+                f" and avoid {100 * gain / (1 - present):.0f} % of the misses."
+            )
+    if (loss := present - found.ratios[0.5]) < noticeable:
+        return f"{change('Lowering', 0.5)} would save memory and keep about the same hit ratio."
+    return f"The size fits: half of it would lose {100 * loss:.1f} points, and more would add little."

@@ -1,0 +1,156 @@
+"""The figures of `holdfast namespace show`: the sums over all nodes, as JSON and as text."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import CommandError, note
+from holdfast_cli.output import print_table, size_text
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import GetNamespaceFiguresResponse, NamespaceCounts
+
+    from holdfast_cli.placement.client import PlacementClient
+
+_COUNTS: Final = ("reads", "writes", "read_bytes", "write_bytes", "hits", "misses", "evictions", "expiries")
+_PERCENTILES: Final = (50, 99)
+UNKNOWN: Final = "unknown"
+
+Sums = Counter[Any]
+"""By name; refusals also by ("refusals", cause), reads and writes also by (name, bucket of latency)."""
+
+
+async def fetch(placement: PlacementClient, name: str) -> dict[str, Any]:
+    """The JSON fields. The settings of a namespace are worth showing without them, so this does not fail."""
+    try:
+        answer = await placement.ask("GetNamespaceFigures", name=name)
+    except (HoldfastError, CommandError) as problem:
+        unanswered = [{"node": None, "problem": problem.message}]
+        return {"watches": None, "total": None, "recent": None, "unanswered": unanswered}
+    return fields_of(answer)
+
+
+def fields_of(answer: GetNamespaceFiguresResponse) -> dict[str, Any]:
+    """The totals, the rates of the last seconds, and the nodes that these lack."""
+    total, rates = Sums(), Sums()
+    for node in answer.nodes:
+        now, earlier = _sums(node.total), _sums(node.earlier)
+        total.update(now)
+        rates.update({name: 1000 * n / max(1, node.earlier_ms_ago) for name, n in (now - earlier).items()})
+    return {
+        "watches": sum(node.watches for node in answer.nodes),
+        "total": _period_fields(total, answer.latency_bounds_s, ""),
+        "recent": _period_fields(rates, answer.latency_bounds_s, "_per_s"),
+        "unanswered": [{"node": node.node, "problem": node.problem} for node in answer.nodes if node.problem],
+    }
+
+
+def _sums(counts: NamespaceCounts) -> Sums:
+    sums = Sums({name: getattr(counts, name) for name in _COUNTS[2:]})
+    for name in ("reads", "writes"):
+        sums[name] = sum(getattr(counts, name))
+        sums.update({(name, bucket): count for bucket, count in enumerate(getattr(counts, name))})
+    for refusals in counts.refusals:
+        sums["refusals"] += refusals.count
+        sums["refusals", f"limits.{refusals.limit}" if refusals.limit else refusals.reason] += refusals.count
+    return sums
+
+
+def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> dict[str, Any]:
+    gets = sums["hits"] + sums["misses"]
+    causes = sorted(key[1] for key in sums if key[0] == "refusals")
+    return {
+        "hit_ratio": round(sums["hits"] / gets, 4) if gets else None,
+        **{name + suffix: round(sums[name], 1) for name in (*_COUNTS, "refusals")},
+        "refusals_by_cause": {cause: round(sums["refusals", cause], 1) for cause in causes},
+        **{
+            f"{kind}_p{percent}_ms": _percentile_ms(sums, f"{kind}s", bounds_s, percent)
+            for kind in ("read", "write")
+            for percent in _PERCENTILES
+        },
+    }
+
+
+def _percentile_ms(sums: Sums, name: str, bounds_s: Sequence[float], percent: int) -> float | None:
+    """Interpolates within a bucket, as Prometheus does. Beyond the last bound it gives that bound."""
+    if not sums[name]:
+        return None
+    left, lower = sums[name] * percent / 100, 0.0
+    for bucket, upper in enumerate(bounds_s):
+        if left <= (count := sums[name, bucket]):
+            return round(1000 * (lower + (upper - lower) * left / count), 3)
+        left, lower = left - count, upper
+    return 1000 * lower
+
+
+# ---- text ----
+
+
+def print_figures(fields: dict[str, Any]) -> None:
+    """Prints two tables. fields: all JSON fields of the command."""
+    total, recent = fields["total"], fields["recent"]
+    click.echo()
+    print_table(("LIMIT", "USED", "OF", "SHARE"), _limit_rows(fields))
+    click.echo()
+    unknown = [(name, UNKNOWN, UNKNOWN) for name in ("hit ratio", "reads", "writes", "evictions", "refusals")]
+    print_table(("FIGURE", "RECENT", "TOTAL"), _figure_rows(recent, total) if total else unknown)
+    note_unanswered(fields["unanswered"])
+
+
+def _limit_rows(fields: dict[str, Any]) -> Iterable[tuple[str, str, str, str | None]]:
+    recent = fields["recent"]
+    rate = recent and recent["reads_per_s"] + recent["writes_per_s"]
+    bandwidth = recent and recent["read_bytes_per_s"] + recent["write_bytes_per_s"]
+    # A limit on bytes takes the place of the budgets.
+    budgets = 0 if fields["max_bytes"] else (fields["budget_bytes"] or 0) * fields["shards"]
+    for name, used, limit in (
+        ("budget", fields["bytes"], budgets),
+        ("max-bytes", fields["bytes"], fields["max_bytes"]),
+        ("max-keys", fields["keys"], fields["max_keys"]),
+        ("max-rate", rate, fields["max_operations_per_s"]),
+        ("max-bandwidth", bandwidth, fields["max_bytes_per_s"]),
+        ("max-watches", fields["watches"], fields["max_watches"]),
+    ):
+        if limit:
+            text = size_text if name in ("budget", "max-bytes", "max-bandwidth") else str
+            share = None if used is None else f"{100 * used / limit:.0f} %"
+            yield name, UNKNOWN if used is None else text(round(used)), text(limit), share
+
+
+def _figure_rows(recent: dict[str, Any], total: dict[str, Any]) -> Iterable[tuple[str, object, object]]:
+    yield "hit ratio", percent_text(recent["hit_ratio"]), percent_text(total["hit_ratio"])
+    for name in (*_COUNTS, "refusals"):
+        rate, count = recent[f"{name}_per_s"], total[name]
+        if name.endswith("_bytes"):
+            yield name.replace("_", " "), f"{size_text(rate)}/s", size_text(count)
+        else:
+            yield name, f"{rate:.1f}/s", count
+    for cause, count in total["refusals_by_cause"].items():
+        yield f"  {cause}", f"{recent['refusals_by_cause'].get(cause, 0):.1f}/s", count
+    for kind in ("read", "write"):
+        for percent in _PERCENTILES:
+            name = f"{kind}_p{percent}_ms"
+            yield f"{kind} p{percent}", _time_text(recent[name]), _time_text(total[name])
+
+
+def _time_text(milliseconds: float | None) -> str | None:
+    return None if milliseconds is None else f"{milliseconds:.2f} ms"
+
+
+def percent_text(ratio: float | None) -> str | None:
+    """A hit ratio for a person."""
+    return None if ratio is None else f"{100 * ratio:.1f} %"
+
+
+def note_unanswered(unanswered: Iterable[dict[str, Any]]) -> None:
+    """Tells which nodes the figures lack."""
+    for each in unanswered:
+        if each["node"] is None:
+            note(f"the figures are {UNKNOWN}: {each['problem']}")
+        else:
+            note(f"the share of node {each['node']} is {UNKNOWN}: {each['problem']}")
