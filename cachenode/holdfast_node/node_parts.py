@@ -146,17 +146,7 @@ class NodeParts:
         )
         self._follow_moves(moves)
         self._context = self._make_context()
-        self._node = NodeStats(
-            config,
-            installed_version(),
-            self._driver,
-            self._transport,
-            self._core,
-            tls,
-            self._gate,
-            directory,
-            self._context.tenants,
-        )
+        self._node = self._make_stats()
         self._metrics = Metrics(self._traffic, self._node)
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
@@ -191,6 +181,12 @@ class NodeParts:
             shard.traffic = namespaces.of(shard.entry.namespace)
         limits = {name: space.limits for name, space in self._core.namespaces.items()}
         self._context.tenants.follow(limits, len(self._core.metadata.nodes))
+
+    def _make_stats(self) -> NodeStats:
+        return NodeStats(
+            self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
+            self._gate, self._directory, self._context.tenants,
+        )  # fmt: skip
 
     def _make_context(self) -> NodeContext:
         return NodeContext(
