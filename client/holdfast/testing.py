@@ -36,10 +36,10 @@ from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import HomeLoop
-from holdfast._session.call import Answer
+from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import real
-from holdfast._shared.protocol.arguments import key_bytes
+from holdfast._shared.protocol.arguments import Compare, Step, key_bytes
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.devices import Devices
@@ -171,6 +171,14 @@ class FakeBackend:
         """See `Session.evicts`."""
         del namespace, timeout_s
         return self.is_evicting
+
+    async def renew_apart(
+        self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
+    ) -> bool:
+        """See `Session.renew_apart`."""
+        kind = wire.txn([Compare.revision(key, revision)], [Step.touch(key, ttl_ms=ttl_ms)], ())
+        result, _ = await self.submit(namespace, key, b"", kind, WRITE, timeout_s)
+        return bool(result.txn.succeeded)
 
     async def close(self) -> None:
         """See `Session.close`."""

@@ -67,6 +67,10 @@ class Backend(Protocol):
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool: ...
 
+    async def renew_apart(
+        self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
+    ) -> bool: ...
+
     async def close(self) -> None: ...
 
 

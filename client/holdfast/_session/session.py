@@ -462,6 +462,16 @@ class Session:
             self._never_evicts_until[namespace] = self._loop.time() + POLICY_VALID_S
         return found[namespace]
 
+    async def renew_apart(
+        self, namespace: str, key: bytes, revision: int, ttl_ms: int, timeout_s: float
+    ) -> bool:
+        """Renews a lease by a unary call, which waits for no stream. False: the lease has ended."""
+        request = wire.renewal(namespace, key, revision, ttl_ms)
+        is_ours, origin = wire.renewed(await unary.call(self, wire.TXN, request, timeout_s))
+        if origin != (self.token.cluster_id, self.token.incarnation):  # its revisions are not ours
+            raise error(Reason.STOPPED, f"the answer is from cluster {origin[0]!r}, incarnation {origin[1]}")
+        return is_ours
+
     # ---- events of streams (StreamListener) ----
 
     def _make_stream(self, address: str) -> NodeStream:

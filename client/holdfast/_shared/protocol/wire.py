@@ -31,6 +31,7 @@ __all__ = ["OperationMessage", "Result", "StreamRequest", "StreamResponse", "Wat
 STREAM = "/holdfast.v1.Cache/Stream"
 WATCH = "/holdfast.v1.Watch/Watch"
 GET_MAP = "/holdfast.v1.Placement/GetMap"
+TXN = "/holdfast.v1.Cache/Txn"
 LIST_NAMESPACES = "/holdfast.v1.Placement/ListNamespaces"
 # Name of the trailing metadata of a failed unary call. It holds a serialized holdfast.v1.Error.
 ERROR_METADATA = "holdfast-error-bin"
@@ -235,6 +236,19 @@ def txn(compares: Iterable[Compare], then: Iterable[Step], otherwise: Iterable[S
         otherwise=[_step(step) for step in otherwise],
     )
     return _kind(TAG_TXN, body.SerializeToString())
+
+
+def renewal(namespace: str, key: bytes, revision: int, ttl_ms: int) -> bytes:
+    """The TxnRequest that restarts the time to live of a key, if it has this revision."""
+    compare, step = Compare.revision(key, revision), Step.touch(key, ttl_ms=ttl_ms)
+    body = pb.Txn(compares=[_compare(compare)], then=[_step(step)])
+    return pb.TxnRequest(namespace=namespace, txn=body).SerializeToString()
+
+
+def renewed(data: bytes) -> tuple[bool, tuple[str, int]]:
+    """From its TxnResponse: whether it has succeeded; the id and the incarnation of the cluster."""
+    response = pb.TxnResponse.FromString(data)
+    return response.result.succeeded, (response.header.token.cluster_id, response.header.token.incarnation)
 
 
 def _compare(compare: Compare) -> pb.Compare:

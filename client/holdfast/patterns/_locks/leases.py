@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import random
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
 from holdfast._shared.protocol.arguments import Compare, Step
@@ -23,6 +23,8 @@ from holdfast.patterns._errors import LeaseLostError, NamespaceEvictsError
 SAFE_SHARE: Final = 0.9
 RENEW_S_MAX: Final = 2.5
 """Also with a long time to live: a holder soon learns that a recovery or restore has ended its lease."""
+HEDGE_SHARE: Final = 0.25
+"""Of the time that a lease has left. A renewal that takes longer is also sent apart from the other calls."""
 PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
 
 
@@ -83,7 +85,33 @@ class Lease:
         while self.is_held:
             await asyncio.sleep(min(self._left_s() / 4, RENEW_S_MAX))
             sent_ms = self._client._backend.clock_ms()
-            with contextlib.suppress(HoldfastError, TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._left_s()):
-                    is_ours = self.is_held and await renew(self._client, self._key, self.token, self._ttl_ms)
-                self._until_ms = sent_ms + SAFE_SHARE * self._ttl_ms if is_ours and self.is_held else 0.0
+                    is_ours = self.is_held and await self._renew()
+                if is_ours is not None:
+                    self._until_ms = sent_ms + SAFE_SHARE * self._ttl_ms if is_ours and self.is_held else 0.0
+
+    async def _renew(self) -> bool | None:
+        """None: it has failed. It is hedged, because it can wait behind the client's own throttled calls."""
+        client, lease = self._client, (self._key, self.token, self._ttl_ms)
+        attempts = [asyncio.create_task(_or_none(renew, client, *lease))]
+        try:
+            done, _ = await asyncio.wait(attempts, timeout=HEDGE_SHARE * self._left_s())
+            if not done or attempts[0].result() is None:
+                apart = _or_none(client._backend.renew_apart, client.namespace, *lease, client.timeout_s)
+                attempts.append(asyncio.create_task(apart))
+            pending = set(attempts)
+            while pending:
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                if answers := {attempt.result() for attempt in done} - {None}:
+                    return all(answers)
+            return None
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+
+
+async def _or_none(renewal: Callable[..., Awaitable[bool]], *arguments: object) -> bool | None:
+    with contextlib.suppress(HoldfastError):
+        return await renewal(*arguments)
+    return None
