@@ -1,16 +1,19 @@
 """How a neighbour moves the latency of a tenant, and how well limits hold: `python -m bench.tenants`.
 
-The victim is an SDK client that puts at a steady rate. The neighbour is flood.py, which ignores refusals.
-Each pair has the same admitted load:
-- a neighbour that offers ten times its limit, against one that offers exactly its limit;
-- a neighbour that floods without a limit, against the load that it got, offered evenly in the victim's own
-  namespace.
+Two equal clusters run on this machine. A victim, an SDK client, puts at a steady rate into both at the same
+time. A neighbour floods one of them, in turns. So both sides bear the same load of the machine at the same
+moments, and the difference is what sharing a node costs. The neighbours ignore every refusal:
+- frames: flood.py, an open loop, at ten times the limit or at more than a node can take;
+- sdk, stubs: closed loops of many callers, through the SDK or as plain unary calls.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
+import itertools
+import json
 import os
 import random
 import sys
@@ -18,11 +21,11 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from statistics import median
-from typing import Any, NamedTuple
+from typing import Any
 
 import grpc
 import holdfast
+import uvloop
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_node.tenants.tenants import ACTIVE_S
@@ -30,100 +33,129 @@ from holdfast_node.tenants.tenants import ACTIVE_S
 from bench import holdfast_side, percentiles
 from bench.driving import Generator
 from bench.flood import Asked
+from bench.generator import say, settle, wait_for_start
 from bench.holdfast_side import Holdfast
 from bench.quiet import wait
 from tests.integration.command_line import Holdfast as Commands
 
-VICTIM = "default"
+VICTIMS = ("default", "victim-1", "victim-2")
+"""One of them has the leader that a measurement needs."""
 VICTIM_PER_S = 300
-LIMIT = 4000
-UNARY_LIMIT = 1000
+LIMITS = {100: 4000, 20_000: 400}
+"""By the size of the values."""
 FLOOD_PER_S = {100: 300_000, 20_000: 8000}
-"""By the size of the values: more than a node can take."""
+CALLERS = {"sdk": 2000, "stubs": 256}
+UNARY_LIMIT = 1000
 KEYS = 1000
 SETTLE_S = 0.7
 SUM_S = 10.0
 
 
-class Measured(NamedTuple):
-    """The victim's latency in ms and its errors, and the neighbour's puts a second."""
+async def neighbour(kind: str, asked: Asked) -> None:
+    """The process of a closed loop. It uses the protocol of generator.py."""
+    value, good = b"v" * asked.value_bytes, 0
 
-    p50: float
-    p99: float
-    errors: int
-    admitted: float
+    async def caller(key: bytes, end: float) -> None:
+        nonlocal good
+        request = pb.PutRequest(key=pb.Key(namespace=asked.namespace, key=key), put=pb.Put(value=value))
+        while time.perf_counter() < end:
+            try:
+                await (client.put(key, value) if kind == "sdk" else stub.Put(request, timeout=5))
+                good += 1
+            except (holdfast.HoldfastError, grpc.aio.AioRpcError):
+                await asyncio.sleep(0)
+
+    async with (
+        holdfast.connect(asked.address, namespace=asked.namespace) as client,
+        grpc.aio.insecure_channel(asked.address) as channel,
+    ):
+        stub: Any = CacheStub(channel)
+        settle()
+        say({"event": "warm"})
+        await wait_for_start()
+        end = time.perf_counter() + asked.seconds
+        callers = [asyncio.create_task(caller(b"%d" % (n % KEYS), end)) for n in range(CALLERS[kind])]
+        await asyncio.wait(callers, timeout=asked.seconds)
+        say({"event": "measured", "good": good, "seconds": asked.seconds})
 
 
-async def victim(endpoints: str, seconds: float, begin: Callable[[], None]) -> tuple[list[float], int]:
-    """Puts at random moments, whether or not earlier ones are answered. Returns latencies and errors."""
-    took: list[float] = []
+async def victim(
+    sides: list[tuple[str, str]], seconds: float, begin: Callable[[], None]
+) -> tuple[list[list[float]], int]:
+    """Puts at random moments. sides: endpoints and namespace. Returns their latencies, and the errors."""
+    took: list[list[float]] = [[] for _ in sides]
     errors = 0
 
-    async def put(counts: bool) -> None:
+    async def put(side: int, counts: bool) -> None:
         nonlocal errors
         began = time.perf_counter()
         try:
-            await client.put(f"victim/{random.randrange(KEYS)}", b"v" * 100)
+            await clients[side].put(f"victim/{random.randrange(KEYS)}", b"v" * 100)
         except holdfast.HoldfastError:
             errors += 1
         if counts:
-            took.append(time.perf_counter() - began)
+            took[side].append(time.perf_counter() - began)
 
-    async with holdfast.connect(endpoints, namespace=VICTIM) as client, asyncio.TaskGroup() as tasks:
-        await put(False)
+    async with contextlib.AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(holdfast.connect(at, namespace=name)) for at, name in sides
+        ]
+        tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        await asyncio.gather(*(put(side, False) for side in range(len(sides))))
+        settle()
         begin()
         began = time.perf_counter()
         while (elapsed := time.perf_counter() - began) < seconds:
-            tasks.create_task(put(elapsed > SETTLE_S))
-            await asyncio.sleep(random.expovariate(VICTIM_PER_S))
-    return sorted(took), errors
+            tasks.create_task(put(random.randrange(len(sides)), elapsed > SETTLE_S))
+            await asyncio.sleep(random.expovariate(len(sides) * VICTIM_PER_S))
+    return took, errors
+
+
+def flood(kind: str, asked: Asked, meanwhile: Callable[[Callable[[], None]], Any]) -> tuple[float, Any]:
+    """The admitted rate, and the result of `meanwhile`, which is given the function that starts."""
+    program = ["bench.flood"] if kind == "frames" else ["bench.tenants", "--as-neighbour", kind]
+    generator = Generator([sys.executable, "-m", *program, asked.text()], os.environ)
+    try:
+        generator.expect("warm")
+        result = meanwhile(generator.go)
+        said = generator.expect("measured")
+    finally:
+        generator.close()
+    return said["good"] / said["seconds"], result
 
 
 class Trial:
     """One cluster, with the namespaces of all measurements."""
 
-    def __init__(self, side: Holdfast, seconds: float) -> None:
+    def __init__(self, side: Holdfast) -> None:
         self._side = side
-        self._seconds = seconds
         Commands(side.endpoints)("plan", "pause", "--all")  # flood.py does not follow a leader
         for options in (
-            ("free",),
-            ("limited", "--max-rate", str(LIMIT)),
+            *((name,) for name in (*VICTIMS[1:], "free")),
+            *((f"limited-{size}", "--max-rate", str(limit)) for size, limit in LIMITS.items()),
             ("unary", "--max-rate", str(UNARY_LIMIT)),
             ("generous", "--max-rate", "100M"),
         ):
             made = Commands(side.endpoints)("namespace", "create", *options)
             assert made.status == 0, made.err
 
-    def _leader(self, namespace: str) -> str:
+    def leader(self, namespace: str) -> str:
         replicas = self._side.nodes[0].replicas()
         group = next(each.shard.group for each in replicas if each.shard.namespace == namespace)
         return self._side.cluster.leader(group).address
 
-    def _flood(self, asked: Asked, meanwhile: Callable[[Callable[[], None]], Any]) -> tuple[float, Any]:
-        """The admitted rate, and the result of `meanwhile`, which is given the function that starts."""
-        generator = Generator([sys.executable, "-m", "bench.flood", asked.text()], os.environ)
-        try:
-            generator.expect("warm")
-            result = meanwhile(generator.go)
-            said = generator.expect("measured")
-        finally:
-            generator.close()
-        assert set(said["reasons"]) <= {"BUSY"}, f"the neighbour's errors: {said['reasons']}"
-        return said["good"] / said["seconds"], result
-
-    def beside(self, namespace: str, rate: float, value_bytes: int = 100) -> Measured:
-        """The victim beside a neighbour that offers this rate."""
-        asked = Asked(self._leader(namespace), rate, self._seconds, 5000, namespace, value_bytes, KEYS)
-        admitted, (took, errors) = self._flood(
-            asked, lambda go: asyncio.run(victim(self._side.endpoints, self._seconds, go))
-        )
-        return Measured(1e3 * percentiles.at(took, 50), 1e3 * percentiles.at(took, 99), errors, admitted)
+    def victim_of(self, namespace: str, *, is_apart: bool) -> tuple[str, str]:
+        """The endpoints, and a namespace that is led by the same node as this one, or by another."""
+        leader = self.leader(namespace)
+        fitting = [name for name in VICTIMS if (self.leader(name) != leader) == is_apart]
+        if not fitting:
+            print(f"no victim has the wanted leader beside {namespace}")
+        return self._side.endpoints, (fitting or VICTIMS)[0]
 
     def alone(self, namespace: str) -> float:
         """The rate of a closed loop, once all other namespaces are inactive."""
         wait(ACTIVE_S + 1)
-        return self._flood(Asked(self._leader(namespace), 0, 2, 5000, namespace), lambda go: go())[0]
+        return flood("frames", Asked(self.leader(namespace), 0, 2, 5000, namespace), lambda go: go())[0]
 
     async def unary_sum(self, nodes: int) -> float:
         """The puts a second of 60 callers that ignore refusals, spread over this many nodes."""
@@ -145,37 +177,68 @@ class Trial:
         return good / SUM_S
 
 
-def show(title: str, pairs: list[tuple[Measured, Measured]]) -> None:
-    print(title)
-    for name, runs in zip(("baseline", "neighbour"), zip(*pairs, strict=True), strict=True):
-        p50, p99, _, admitted = map(median, zip(*runs, strict=True))
-        errors = sum(run.errors for run in runs)
-        print(f"  {name:10} p50 {p50:6.2f} ms  p99 {p99:7.2f} ms  {errors} errors  admitted {admitted:.0f}/s")
-    changes = [100 * (loud.p99 / calm.p99 - 1) for calm, loud in pairs]
-    print(f"  p99 moves by {median(changes):+.0f} % ({', '.join(f'{c:+.0f}' for c in changes)})", flush=True)
+def compare(trials: list[Trial], kind: str, size: int, is_limited: bool, options: argparse.Namespace) -> None:
+    """Prints the victim's latency in the quiet cluster and in the flooded one."""
+    namespace = f"limited-{size}" if is_limited else "free"
+    rate = 10 * LIMITS[size] if is_limited else FLOOD_PER_S[size]
+    sides = [trial.victim_of(namespace, is_apart=options.apart) for trial in trials]
+    calm: list[float] = []
+    loud: list[float] = []
+    errors, admitted = 0, 0.0
+    for side in (0, 1) * options.pairs:
+        asked = Asked(trials[side].leader(namespace), rate, options.seconds, 5000, namespace, size, KEYS)
+        got, (took, failed) = flood(kind, asked, lambda go: uvloop.run(victim(sides, options.seconds, go)))
+        loud += took[side]
+        calm += took[1 - side]
+        errors, admitted = errors + failed, admitted + got / (2 * options.pairs)
+    (calm_50, calm_99), (loud_50, loud_99) = (
+        [1e3 * percentiles.at(sorted(samples), point) for point in (50, 99)] for samples in (calm, loud)
+    )
+    print(
+        f"{kind:6} {size:5} B {'limited' if is_limited else 'free':7} admitted {admitted:6.0f}/s"
+        f"  p50 {calm_50:5.2f} -> {loud_50:5.2f} ms  p99 {calm_99:6.2f} -> {loud_99:6.2f} ms"
+        f" {100 * (loud_99 / calm_99 - 1):+4.0f} %  {len(loud)} samples, {errors} errors",
+        flush=True,
+    )
+
+
+def check_limits(trial: Trial, pairs: int) -> None:
+    """Prints what a limit costs, and how well it holds."""
+    for _ in range(pairs):
+        free, generous = trial.alone("free"), trial.alone("generous")
+        print(f"alone: {free:.0f} puts/s without a limit, {generous:.0f} with one that it never reaches")
+    for nodes in (1, 3):
+        rate = asyncio.run(trial.unary_sum(nodes))
+        print(f"a limit of {UNARY_LIMIT}/s at {nodes} of 3 nodes: {rate:.0f}/s over {SUM_S:g} s", flush=True)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--pairs", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.5, help="of each half of a pair")
+    kinds = ["frames", *CALLERS]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--neighbours", nargs="+", choices=kinds, default=kinds[:1])
+    parser.add_argument("--values", nargs="+", type=int, choices=list(LIMITS), default=list(LIMITS))
+    parser.add_argument("--modes", nargs="+", choices=("limited", "free"), default=("limited", "free"))
+    parser.add_argument("--apart", action="store_true", help="another node leads the victim's shard")
+    parser.add_argument("--pairs", type=int, default=1)
+    parser.add_argument("--seconds", type=float, default=9, help="of each half of a pair")
+    parser.add_argument("--limits", action="store_true", help="instead: what limits cost, and how they hold")
+    parser.add_argument("--as-neighbour", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    rounds = range(options.pairs)
-    with tempfile.TemporaryDirectory() as home, holdfast_side.running(Path(home)) as side:
-        trial = Trial(side, options.seconds)
-        free, generous = trial.alone("free"), trial.alone("generous")
-        print(f"alone: {free:.0f} puts/s without a limit, {generous:.0f} with one that it never reaches")
-        pairs = [(trial.beside("limited", LIMIT), trial.beside("limited", 10 * LIMIT)) for _ in rounds]
-        show(f"ten times a limit of {LIMIT}/s, against exactly that limit", pairs)
-        for value_bytes, rate in FLOOD_PER_S.items():
-            floods = (trial.beside("free", rate, value_bytes) for _ in rounds)
-            pairs = [(trial.beside(VICTIM, loud.admitted, value_bytes), loud) for loud in floods]
-            show(f"a flood of {value_bytes} B values, against its load in the victim's namespace", pairs)
-        for nodes in (1, 3):
-            rate = asyncio.run(trial.unary_sum(nodes))
-            print(
-                f"a limit of {UNARY_LIMIT}/s at {nodes} of 3 nodes: {rate:.0f}/s over {SUM_S:g} s", flush=True
-            )
+    if options.as_neighbour:
+        uvloop.run(neighbour(options.as_neighbour[0], Asked(**json.loads(options.as_neighbour[1]))))
+        return
+    with contextlib.ExitStack() as stack:
+
+        def trial() -> Trial:
+            home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            return Trial(stack.enter_context(holdfast_side.running(home)))
+
+        if options.limits:
+            check_limits(trial(), options.pairs)
+            return
+        trials = [trial(), trial()]
+        for kind, size, mode in itertools.product(options.neighbours, options.values, options.modes):
+            compare(trials, kind, size, mode == "limited", options)
 
 
 if __name__ == "__main__":
