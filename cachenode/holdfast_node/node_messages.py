@@ -117,6 +117,7 @@ class Usage(NamedTuple):
     bytes_per_s: float = 0.0
     watches: int = 0
     is_active: bool = True
+    is_light: bool = False
 
 
 class RateSlice(NamedTuple):
@@ -133,6 +134,7 @@ class RateSlices(NamedTuple):
 
     slices: tuple[RateSlice, ...]
     active_elsewhere: tuple[str, ...] = ()
+    light_elsewhere: tuple[str, ...] = ()
 
 
 class Report(NamedTuple):
@@ -384,7 +386,13 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:  # noqa: PLR0911 - one ca
         return pb.NodeMessage(memory_report=pb.MemoryReport(**message._asdict()))
     if isinstance(message, RateSlices):
         slices = (pb.RateSlice(**each._asdict()) for each in message.slices)
-        return pb.NodeMessage(slices=pb.RateSlices(slices=slices, active_elsewhere=message.active_elsewhere))
+        return pb.NodeMessage(
+            slices=pb.RateSlices(
+                slices=slices,
+                active_elsewhere=message.active_elsewhere,
+                light_elsewhere=message.light_elsewhere,
+            )
+        )
     if isinstance(message, AccessPoll):
         return pb.NodeMessage(access_poll=pb.AccessPoll(**message._asdict()))
     if isinstance(message, AccessUpdate):
@@ -456,7 +464,9 @@ def decode(data: bytes) -> NodeMessage:  # noqa: PLR0911 - one case a message
             return _read_order(envelope.order)
         if kind == "slices":
             slices = tuple(_same(RateSlice, each) for each in envelope.slices.slices)
-            return RateSlices(slices, tuple(envelope.slices.active_elsewhere))
+            return RateSlices(
+                slices, tuple(envelope.slices.active_elsewhere), tuple(envelope.slices.light_elsewhere)
+            )
         if kind == "access_poll":
             return AccessPoll(envelope.access_poll.version, envelope.access_poll.stored)
         if kind == "access_update":

@@ -11,8 +11,10 @@ import pytest
 from holdfast import Compare, Level, Step
 from holdfast._shared.protocol import wire
 from holdfast.errors import BusyError, Reason
+from holdfast.patterns import Lock
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
+from holdfast_node.node.forwarder import FORWARDED_KEY
 
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command
@@ -22,6 +24,9 @@ NAMESPACES = {
     "slow": "--max-rate 200",
     "narrow": "--max-bandwidth 1KiB",
     "stubs": "--max-bandwidth 1KiB",
+    "header": "--max-bandwidth 1KiB",
+    "ordered": "--max-bandwidth 1KiB",
+    "locks": "--max-bandwidth 1KiB --noevict",
     "watched": "--max-watches 4",
 }
 
@@ -86,6 +91,58 @@ def test_unary_calls_count_where_they_arrive_also_their_answers(cluster):
             assert refused.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
             assert error_of(refused.value).field == "limits.bytes_per_s"
     assert 'limit="bytes_per_s"' in cluster.nodes[2].ask("/metrics")[1]
+
+
+def test_a_client_cannot_claim_that_its_call_is_forwarded(cluster):
+    """Only the calls that a node forwards have been charged elsewhere."""
+    request = pb.PutRequest(key=pb.Key(namespace="header", key=b"k"), put=pb.Put(value=bytes(500_000)))
+    with cluster.nodes[1].channel() as channel:
+        CacheStub(channel).Put(request, timeout=30)
+        with pytest.raises(grpc.RpcError) as refused:
+            CacheStub(channel).Put(request, timeout=30, metadata=[(FORWARDED_KEY, "1")])
+    assert error_of(refused.value).field == "limits.bytes_per_s"
+
+
+def test_deletes_and_renewals_do_not_overtake_a_refused_write_of_their_frame(cluster):
+    """Those of other keys are passed on to the shard, also if a refused value contains their key."""
+    kinds = [
+        (b"large", {"put": pb.Put(value=bytes(500_000))}),
+        (b"a", {"put": pb.Put(value=b"other")}),
+        (b"a", {"touch": pb.Touch(ttl_ms=60_000)}),
+        (b"a", {"delete": pb.Delete()}),
+        (b"other", {"delete": pb.Delete()}),
+    ]
+
+    async def act(_):
+        address = cluster.nodes[1].address
+        async with grpc.aio.insecure_channel(address) as channel, opened_stream(channel) as (call, welcome):
+            not_after_ms = max(stamp.stamp_ms for stamp in welcome.stamps) + 60_000
+            parts = [
+                pb.Operation(sequence=n, key=key, not_after_ms=not_after_ms, **kind)
+                for n, (key, kind) in enumerate(kinds, 1)
+            ]
+            await call.write(pb.StreamRequest(namespace="ordered", operations=parts).SerializeToString())
+            results = await results_of(call, len(parts))
+        assert [n for n in sorted(results) if results[n].error.field == "limits.bytes_per_s"] == [2, 3, 4]
+
+    run(cluster, "ordered", act)
+
+
+def test_a_client_keeps_its_lock_behind_its_own_throttled_flood(cluster):
+    """Its stream is hardly read, for longer than the lease lasts."""
+
+    async def act(client):
+        async with Lock(client, "mine", ttl=3).hold() as lease:
+            flood = [asyncio.create_task(client.put(f"k{n}", bytes(900_000))) for n in range(60)]
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(3):
+                    await asyncio.shield(lease._keeper)
+            assert lease.is_held
+            for put in flood:
+                put.cancel()
+            await asyncio.gather(*flood, return_exceptions=True)
+
+    run(cluster, "locks", act)
 
 
 def test_a_read_sees_the_writes_of_its_frame_in_an_earlier_piece(cluster):

@@ -136,7 +136,7 @@ class Gateway:
             context, tenant, size, rows, int(1000 * (call.deadline - call.began))
         ):
             raise refusal
-        if is_queued := tenant.queue.is_needed and not call.is_forwarded:
+        if is_queued := tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node):
             self._executor.check(call.caller, asked.namespace, request.op)
         else:
             self._attempt(request)

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.tenants.rates import Upkeep
 
+UPKEEP_COMPARES_MAX: Final = 4
+_UPKEEP: Final = {"delete": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
+
 
 def upkeep_of(operation: pb.Operation) -> Upkeep | None:
-    """A renewal is a touch, or a transaction whose only step is one."""
+    """A delete or a touch, also as the only step of a small transaction: locks are kept and released so."""
     kind = operation.WhichOneof("kind")
-    if kind == "delete":
-        return Upkeep.DELETE
     if kind == "txn":
         txn = operation.txn
-        is_renewal = len(txn.then) == 1 and not txn.otherwise and txn.then[0].HasField("touch")
-        return Upkeep.RENEWAL if is_renewal else None
-    return Upkeep.RENEWAL if kind == "touch" else None
+        if len(txn.then) == 1 and not txn.otherwise and len(txn.compares) <= UPKEEP_COMPARES_MAX:
+            kind = txn.then[0].WhichOneof("kind")
+    return _UPKEEP.get(kind or "")
 
 
 def keys_of(operation: pb.Operation) -> int:

@@ -15,7 +15,7 @@ from holdfast_node.cache.op import Op
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.executor import Batch
 from holdfast_node.requests.queued import upkeep_of
-from holdfast_node.tenants.queue import Piece, Work
+from holdfast_node.tenants.queue import CALL_COST, Piece, Work
 from holdfast_node.tenants.rates import Upkeep
 from holdfast_node.tenants.tenants import Tenant
 
@@ -126,6 +126,7 @@ class QueuedRequest(Work):
     ) -> None:
         super().__init__(request.rows, request.size_bytes, now, request.call.deadline)
         self._request, self._attempt, self._refuse = request, attempt, refuse
+        self.calls = request.rows
         self._has_left = False
 
     def is_over(self) -> bool:
@@ -144,7 +145,7 @@ class QueuedRequest(Work):
     def refuse(self, problem: HoldfastError) -> int:
         self._has_left = True
         self._refuse(self._request, problem)
-        return self._request.rows
+        return CALL_COST * self.calls
 
 
 class RequestBatch(Batch):

@@ -1,13 +1,17 @@
 """The requests of one namespace that wait on this node, before they are decoded. They start in pieces.
 
-While another namespace is active, a piece is small, and only a few are in progress. That bounds what another
+While another namespace is active, a piece is small, and only some are in progress. That bounds what another
 namespace finds ahead of it: in the event loop, in the WAL and on the followers. Each queue starts about one
 piece in a pass of the loop, so busy namespaces take turns. Work that finds its queue empty starts at once.
 
+A node that a flood keeps busy makes a request wait at each of its steps. So while another namespace has light
+traffic, a queue gives way: it has fewer pieces in progress, and leaves gaps between them.
+
 Invariants:
-- Requests start in the order of their arrival. Only a delete or renewal whose caller has nothing else waiting
-  may go first.
-- A request waits at most LIMIT_WAIT_S for a limit, and half of its time in all. Then it is refused with BUSY.
+- Requests start in the order of their arrival. Only a renewal whose caller has nothing else waiting may go
+  first.
+- A request waits at most LIMIT_WAIT_S for a limit, and half of its time in all. Then it is refused with BUSY,
+  unless it is a delete or renewal that the rates let pass.
 """
 
 from __future__ import annotations
@@ -23,23 +27,36 @@ from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
 from holdfast_node.cache.op import GET, GET_MANY, SCAN, Op
-from holdfast_node.tenants.rates import Bucket, Rates, Upkeep
+from holdfast_node.tenants.light_traffic import LightTraffic
+from holdfast_node.tenants.rates import PIECE_S, Bucket, Rates, Upkeep
 
 # A cost is counted in keys. So many bytes cost as much as one.
 KEY_COST_BYTES: Final = limits.KIB
 PIECE_COST: Final = 128
 """About half a millisecond of the loop. An operation is not divided, so one piece may cost more."""
-IN_PROGRESS_COST: Final = 2 * PIECE_COST
+CALL_COST: Final = 4
+"""What a call adds to the cost of its keys. Only the loop of this node pays it."""
+IN_PROGRESS_COST: Final = 8 * PIECE_COST
+GIVING_WAY_COST: Final = 2 * PIECE_COST
+GIVING_WAY_COST_PER_S: Final = 40_000
+"""What a queue that gives way may have in progress, and may start in a second."""
 IN_PROGRESS_S: Final = 0.02
 """An older piece does not count as in progress, so that a shard without a leader does not stop the others."""
 LIMIT_WAIT_S: Final = 0.5
 WAIT_SHARE: Final = 0.5
 SLEEP_S_MIN: Final = 0.002
+PAUSE_S_MAX: Final = 0.05
+"""Of a queue that gives way, after a large operation."""
 WAITING_COST_MAX: Final = 16_384
 """Beyond it, a stream that has a waiting frame is not read."""
 REST_FACTOR: Final = 25
 REST_S_MAX: Final = 2.0
 """A refusal is followed by a rest, this many times as long as it took, and at most this long."""
+_BEYOND_SHARE: Final = error(
+    Reason.BUSY,
+    "the namespace has sent more than its share of this node, which others use too",
+    retry_after_ms=int(1000 * LIMIT_WAIT_S),
+)
 
 
 class Piece:
@@ -56,9 +73,12 @@ class Work(ABC):
 
     Attributes:
         cost: an estimate, without decoding.
+        calls: how many a piece of it answers.
         limit_at, late_at: when it stops waiting for a limit, and for its turn.
         refusal: once a part is refused, so is the rest. Otherwise later writes would overtake that part.
     """
+
+    calls = 1
 
     def __init__(self, operations: int, size_bytes: int, now: float, deadline: float) -> None:
         self.cost = operations + size_bytes // KEY_COST_BYTES
@@ -95,8 +115,9 @@ class Queue:
         waiting_cost: of the requests in it.
     """
 
-    def __init__(self, rates: Rates, now: Callable[[], float]) -> None:
+    def __init__(self, rates: Rates, light: LightTraffic, now: Callable[[], float]) -> None:
         self.rates = rates
+        self._light = light
         self.is_needed = False
         self.waiting_cost = 0
         self._now = now
@@ -107,7 +128,8 @@ class Queue:
         self._timer: asyncio.Handle | None = None
         self._waits_for: Bucket | None = None
         self._waits_for_room = self._is_running = False
-        self._rest_until = 0.0
+        self._rest_until = self._paced_until = 0.0
+        self._late_at = 0.0  # the latest of the waiting work
 
     def configure(self, *, is_shared: bool) -> None:
         """Call after a change of the rates too. is_shared: another namespace is active."""
@@ -118,9 +140,21 @@ class Queue:
 
     def enter(self, work: Work, *, may_go_first: bool) -> None:
         """Starts the work, now or later. may_go_first: it is one operation, and must follow no other."""
-        if may_go_first and self._waits_for and self.rates.lets_pass(work.upkeep(), now := self._now()):
+        now = self._now()
+        if not self._waiting:
+            self._waiting.append(work)
+            self.waiting_cost, self._late_at = work.cost, work.late_at
+            if not self._is_running:
+                self._run()
+            if not self._waiting:
+                self._light.note(self.rates.namespace, now)
+            return
+        if may_go_first and work.upkeep() is Upkeep.RENEWAL and self.rates.lets_go_first(now):
             self._start(work, now, is_charged=True)
             return
+        if self._late_at - work.late_at > (work.late_at - now) / 2:  # its turn may come after its deadline
+            asyncio.get_running_loop().call_later(work.late_at - now, self._refuse_hurried, work)
+        self._late_at = max(self._late_at, work.late_at)
         is_first_due = True
         for earlier in reversed(self._waiting):  # they must not make it miss its deadline
             if earlier.limit_at <= work.limit_at:
@@ -131,6 +165,11 @@ class Queue:
         self.waiting_cost += work.cost
         if is_first_due and not self._is_running:
             self._run()
+
+    def _refuse_hurried(self, work: Work) -> None:
+        while not work.is_over() and work is not self._waiting[0]:
+            exhausted = self.rates.exhausted(now := self._now())
+            work.refuse(self.rates.refusal(exhausted, now) if exhausted else _BEYOND_SHARE)
 
     def end(self, piece: Piece) -> None:
         """The piece is answered, or its caller has gone. Call it once."""
@@ -185,26 +224,44 @@ class Queue:
         """Starts or refuses the next operations. Returns the cost; 0: they wait, and a timer is set."""
         exhausted = self.rates.exhausted(now)
         self._wait_for(exhausted, now)
-        if (exhausted or work.refusal) and self.rates.lets_pass(work.upkeep(), now):
-            return self._start(work, now, is_charged=True)
         if work.refusal is None and exhausted and now >= work.limit_at:
             work.refusal = self.rates.refusal(exhausted, now)
         elif work.refusal is None and now >= work.late_at:
-            message = "the namespace has sent more than its share of this node, which others use too"
-            work.refusal = error(Reason.BUSY, message, retry_after_ms=int(1000 * LIMIT_WAIT_S))
+            work.refusal = _BEYOND_SHARE
+        if not (exhausted or work.refusal):
+            return 0 if self._must_wait(now) else self._start(work, now, is_charged=False)
+        if bucket := self.rates.bucket_for(work.upkeep(), now):
+            if self._must_wait(now):
+                return 0
+            bucket.take(1, now)
+            return self._start(work, now, is_charged=True)
         if work.refusal is not None:
             return work.refuse(work.refusal)
-        if exhausted:
-            self._run_after(min(work.limit_at - now, -exhausted.balance(now) / exhausted.rate))
-            return 0
-        while self._is_shared and self._in_progress_cost >= IN_PROGRESS_COST:
+        assert exhausted is not None
+        wait_s = min(work.limit_at - now, -exhausted.balance(now) / exhausted.rate)
+        self._run_after(min(wait_s, PIECE_S) if work.upkeep() else wait_s)  # its own bucket fills meanwhile
+        return 0
+
+    def _must_wait(self, now: float) -> bool:
+        """Whether the next piece must leave room for other namespaces. If so, a timer is set."""
+        if not self._is_shared:
+            return False
+        cost_max = IN_PROGRESS_COST
+        if self._light.is_beside(self.rates.namespace, now):
+            cost_max = GIVING_WAY_COST
+            if (left_s := self._paced_until - now) > 0:
+                self._run_after(left_s)
+                return True
+        else:
+            self._paced_until = 0.0
+        while self._in_progress_cost >= cost_max:
             oldest = next(iter(self._in_progress))
             if (left_s := oldest.started_at + IN_PROGRESS_S - now) > 0:
                 self._run_after(left_s)
                 self._waits_for_room = True
-                return 0
+                return True
             self._forget(oldest)
-        return self._start(work, now, is_charged=False)
+        return False
 
     def _wait_for(self, bucket: Bucket | None, now: float) -> None:
         if bucket is not self._waits_for:
@@ -222,8 +279,13 @@ class Queue:
         piece = Piece(max(1, keys + written_bytes // KEY_COST_BYTES), reads, deposit, now)
         self._in_progress[piece] = None
         self._in_progress_cost += piece.cost
+        cost = piece.cost + CALL_COST * work.calls
+        # One piece can be saved up, so small requests that arrive together do not wait for each other.
+        saved_s = PIECE_COST / GIVING_WAY_COST_PER_S
+        paced_until = max(self._paced_until, now - saved_s) + cost / GIVING_WAY_COST_PER_S
+        self._paced_until = min(paced_until, now + PAUSE_S_MAX)
         work.start(piece)
-        return piece.cost
+        return cost
 
 
 def _measure(ops: Sequence[Op]) -> tuple[int, int, int, int]:

@@ -3,8 +3,8 @@
 A bucket lets a piece of work pass while its balance is not negative, and is charged afterwards. So the cost
 need not be known in advance, and a request of any size passes some time.
 
-Invariant: deletes and lease renewals never wait for bytes. If the operations are used up, each of the two
-kinds has a small bucket of its own.
+Invariant: deletes and lease renewals never wait for bytes. If the operations are used up or have no limit,
+each of the two kinds has a bucket of its own.
 
 Pure: `now` is monotonic seconds. placement/policies/rate_slices.py computes the slices.
 """
@@ -27,6 +27,8 @@ RATE_MIN: Final = 0.001
 UPKEEP_SHARE: Final = 0.05
 UPKEEP_PER_S_MIN: Final = 50.0
 """The rate of an `Upkeep` beyond the limit: that share of the slice, and at least this."""
+UPKEEP_PER_S_WITHOUT_LIMIT: Final = 2000.0
+"""The same for a tenant whose operations have no limit."""
 HEADROOM: Final = 1.1
 MEASURE_S_MIN: Final = 0.2
 FIRST_READ_BYTES: Final = 64 * KIB
@@ -104,7 +106,7 @@ class Rates:
     """The buckets of one namespace. `operations` and `bytes` are None without such a limit."""
 
     def __init__(self, namespace: str) -> None:
-        self._namespace = namespace
+        self.namespace = namespace
         self.operations: Bucket | None = None
         self.bytes: Bucket | None = None
         self.buckets: list[Bucket] = []
@@ -127,19 +129,24 @@ class Rates:
         """The bucket that must be waited for."""
         return next((bucket for bucket in self.buckets if bucket.balance(now) < 0), None)
 
-    def lets_pass(self, kind: Upkeep | None, now: float) -> bool:
-        """Whether one such operation may pass an exhausted bucket. If so, it has been charged."""
-        bucket = self.operations
-        if kind is None or bucket is None:
-            return kind is not None
-        if bucket.balance(now) < 0:
-            rate = max(UPKEEP_PER_S_MIN, UPKEEP_SHARE * bucket.rate)
-            bucket = self._upkeep.setdefault(kind, Bucket(kind.name, rate, rate, now))
-            bucket.set_rate(rate, now)
-            if bucket.balance(now) < 0:
-                return False
-        bucket.take(1, now)
-        return True
+    def bucket_for(self, kind: Upkeep | None, now: float) -> Bucket | None:
+        """The bucket that has a token for such an operation, which would otherwise wait or be refused."""
+        if kind is None:
+            return None
+        if self.operations is not None and self.operations.balance(now) >= 0:
+            return self.operations
+        rate = UPKEEP_PER_S_WITHOUT_LIMIT
+        if self.operations is not None:
+            rate = max(UPKEEP_PER_S_MIN, UPKEEP_SHARE * self.operations.rate)
+        bucket = self._upkeep.setdefault(kind, Bucket(kind.name, rate, rate, now))
+        bucket.set_rate(rate, now)
+        return bucket if bucket.balance(now) >= 0 else None
+
+    def lets_go_first(self, now: float) -> bool:
+        """Whether a renewal may pass the requests that wait. If so, it has been charged."""
+        if bucket := self.bucket_for(Upkeep.RENEWAL, now):
+            bucket.take(1, now)
+        return bucket is not None
 
     def piece_max(self) -> tuple[float, float]:
         """The operations and the bytes of one piece of work."""
@@ -178,7 +185,7 @@ class Rates:
         """BUSY, with the time that the debt takes at least."""
         wait_s = min(max(RETRY_S_MIN, -bucket.balance(now) / bucket.limit), RETRY_S_MAX)
         limit = f"{bucket.limit} {bucket.name.removesuffix('_per_s')} a second"
-        return limit_refusal(self._namespace, bucket.name, limit, wait_s)
+        return limit_refusal(self.namespace, bucket.name, limit, wait_s)
 
 
 def limit_refusal(namespace: str, name: str, limit: str, wait_s: float) -> HoldfastError:

@@ -18,6 +18,7 @@ from typing import Final
 
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.node_messages import RateSlices, Usage
+from holdfast_node.tenants.light_traffic import LightTraffic
 from holdfast_node.tenants.queue import Queue
 from holdfast_node.tenants.rates import Rates
 from holdfast_node.tenants.watches import Watches
@@ -36,10 +37,12 @@ class Tenant:
         is_shared: another namespace is active.
     """
 
-    def __init__(self, name: str, now: Callable[[], float], report_soon: Callable[[], None]) -> None:
+    def __init__(
+        self, name: str, light: LightTraffic, now: Callable[[], float], report_soon: Callable[[], None]
+    ) -> None:
         self.name = name
         self.rates = Rates(name)
-        self.queue, self.forwarded = Queue(self.rates, now), Queue(Rates(name), now)
+        self.queue, self.forwarded = Queue(self.rates, light, now), Queue(Rates(name), light, now)
         self.watches = Watches(name, now, report_soon)
         self.held_operations = self.held_bytes = 0
         self.is_shared = False
@@ -67,13 +70,14 @@ class Tenants:
         self.is_shared = False
         self._now = now
         self._exists = exists
+        self._light = LightTraffic()
         self.strangers = self._new("")
         self._nodes = 1
         self._all: dict[str, Tenant] = {}
         self._used: dict[str, Tenant] = {}  # since the last report
         self._active: set[str] = set()
         self._elsewhere: tuple[str, ...] = ()
-        self._elsewhere_until = 0.0
+        self._answered_until = 0.0
 
     def of(self, namespace: str) -> Tenant:
         """The tenant of a request, which makes it active."""
@@ -84,7 +88,7 @@ class Tenants:
         return self._all.get(namespace, self.strangers).watches.count
 
     def _new(self, name: str) -> Tenant:
-        return Tenant(name, self._now, lambda: self.report_soon())  # noqa: PLW0108 - it is set later
+        return Tenant(name, self._light, self._now, lambda: self.report_soon())  # noqa: PLW0108 - it is set later
 
     def _use(self, name: str) -> Tenant:
         if not self._exists(name):
@@ -121,6 +125,7 @@ class Tenants:
     def usage(self) -> tuple[Usage, ...]:
         """For a report. It also ends the activity of namespaces without requests."""
         now, found = self._now(), []
+        light = self._light.here(now)
         for name, tenant in self._all.items():
             if name in self._used or tenant.queue.waiting_cost:
                 tenant.used_at = now
@@ -128,12 +133,15 @@ class Tenants:
             watches = tenant.watches.count if tenant.watches.limit else 0
             if is_active or watches:
                 rates = tenant.rates
+                if now >= self._answered_until:  # a small slice must not outlive the placement group
+                    for bucket in rates.buckets:
+                        bucket.set_rate(max(bucket.rate, bucket.limit / self._nodes), now)
                 operations = rates.operations.demand(now) if rates.operations and is_active else 0.0
                 size_bytes = rates.bytes.demand(now) if rates.bytes and is_active else 0.0
-                found.append(Usage(name, operations, size_bytes, watches, is_active))
+                found.append(Usage(name, operations, size_bytes, watches, is_active, name in light))
         self._used = {}
         active = {usage.namespace for usage in found if usage.is_active}
-        active.update(self._elsewhere if now < self._elsewhere_until else ())
+        active.update(self._elsewhere if now < self._answered_until else ())
         if active != self._active:
             self._active = active
             self._configure()
@@ -142,7 +150,8 @@ class Tenants:
     def take_slices(self, message: RateSlices) -> None:
         """Applies the placement leader's answer to a report."""
         now = self._now()
-        self._elsewhere, self._elsewhere_until = message.active_elsewhere, now + ACTIVE_S
+        self._elsewhere, self._answered_until = message.active_elsewhere, now + ACTIVE_S
+        self._light.learn(message.light_elsewhere, self._answered_until)
         if not self._active.issuperset(self._elsewhere):
             self._active.update(self._elsewhere)
             self._configure()

@@ -283,6 +283,7 @@ class Usage(_message.Message):
     BYTES_PER_S_FIELD_NUMBER: _builtins.int
     WATCHES_FIELD_NUMBER: _builtins.int
     IS_ACTIVE_FIELD_NUMBER: _builtins.int
+    IS_LIGHT_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     operations_per_s: _builtins.float
     """What they would use without the limit."""
@@ -291,6 +292,8 @@ class Usage(_message.Message):
     """Open watches."""
     is_active: _builtins.bool
     """They have sent a request in the last seconds."""
+    is_light: _builtins.bool
+    """Lately a request has started without waiting. Other namespaces then give way to it, on all nodes."""
     def __init__(
         self,
         *,
@@ -299,10 +302,11 @@ class Usage(_message.Message):
         bytes_per_s: _builtins.float = ...,
         watches: _builtins.int = ...,
         is_active: _builtins.bool = ...,
+        is_light: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_s", b"bytes_per_s", "is_active", b"is_active", "namespace", b"namespace", "operations_per_s", b"operations_per_s", "watches", b"watches"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_s", b"bytes_per_s", "is_active", b"is_active", "is_light", b"is_light", "namespace", b"namespace", "operations_per_s", b"operations_per_s", "watches", b"watches"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -316,6 +320,7 @@ class RateSlices(_message.Message):
 
     SLICES_FIELD_NUMBER: _builtins.int
     ACTIVE_ELSEWHERE_FIELD_NUMBER: _builtins.int
+    LIGHT_ELSEWHERE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def slices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RateSlice]:
         """For each namespace of that report that has a limit on a rate or on watches."""
@@ -324,15 +329,20 @@ class RateSlices(_message.Message):
     def active_elsewhere(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The namespaces that are active on other nodes."""
 
+    @_builtins.property
+    def light_elsewhere(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of them that have light traffic there."""
+
     def __init__(
         self,
         *,
         slices: _abc.Iterable[Global___RateSlice] | None = ...,
         active_elsewhere: _abc.Iterable[_builtins.str] | None = ...,
+        light_elsewhere: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_elsewhere", b"active_elsewhere", "slices", b"slices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_elsewhere", b"active_elsewhere", "light_elsewhere", b"light_elsewhere", "slices", b"slices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

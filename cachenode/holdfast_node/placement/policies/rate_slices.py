@@ -39,12 +39,12 @@ def slices_for(
                     sum(usage.watches for number, usage in users.items() if number != node),
                 )
             )
-    elsewhere = tuple(
-        name
-        for name, users in by_namespace.items()
-        if any(usage.is_active for number, usage in users.items() if number != node)
+    others = [usage for number in sorted(usages) if number != node for usage in usages[number]]
+    return RateSlices(
+        tuple(slices),
+        active_elsewhere=tuple(dict.fromkeys(usage.namespace for usage in others if usage.is_active)),
+        light_elsewhere=tuple(dict.fromkeys(usage.namespace for usage in others if usage.is_light)),
     )
-    return RateSlices(tuple(slices), elsewhere)
 
 
 def _slice(node: int, limit: int, demands: Mapping[int, float]) -> float:

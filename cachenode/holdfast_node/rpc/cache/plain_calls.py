@@ -39,6 +39,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import General
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
+from holdfast_node.tenants.queue import CALL_COST, PIECE_COST
 
 ROWS_MIN: Final = 3
 """Fewer are cheaper as operations of their own."""
@@ -138,9 +139,10 @@ class _PlainCalls(ABC):
         self._gateway.flush()
 
     def _rows_max(self, namespace: str) -> int:
-        """Under a low limit, full columns would use up many seconds at once."""
-        rates = self._context.tenants.of(namespace).rates
-        return max(1, int(min(ROWS_MAX, rates.piece_max()[0]))) if rates.buckets else ROWS_MAX
+        """Full columns are more than a piece. Under a low limit they would use up many seconds at once."""
+        tenant = self._context.tenants.of(namespace)
+        rows_max = PIECE_COST // CALL_COST if tenant.is_shared else ROWS_MAX
+        return max(1, int(min(rows_max, tenant.rates.piece_max()[0]))) if tenant.rates.buckets else rows_max
 
     def _permitted(self, namespace: str, rows: list[Row], general: General) -> list[Row]:
         """The executor checks the rights. But its refusal would be recorded with the keys of all rows."""

@@ -1,8 +1,10 @@
 """A frame that waits in the queue of its tenant, and is decoded and started in pieces.
 
 Invariants:
-- Its operations start in their order. After a refusal only deletes and renewals start, and a delete only if
-  no refused operation may name its key.
+- Its operations start in their order. After a refusal by the queue only deletes and renewals start.
+- A write is refused if an earlier write to one of its keys has failed, here or in its shard. Otherwise the
+  retry of that one would undo it.
+- Operations beyond FRAME_OPERATIONS_MAX rows are refused.
 - A piece is in progress until its answers have been sent.
 """
 
@@ -13,21 +15,28 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared import retry
 from holdfast.errors import HoldfastError
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each, decode_operations
-from holdfast_node.cache.op import Op
-from holdfast_node.requests import rows
+from holdfast_node.cache.op import Op, row_count
+from holdfast_node.requests import messages, rows
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Reply
 from holdfast_node.requests.queued import keys_of, upkeep_of
+from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache.frame import Frame
-from holdfast_node.tenants.queue import PIECE_COST, Piece, Queue, Work
+from holdfast_node.tenants.queue import KEY_COST_BYTES, PIECE_COST, Piece, Queue, Work
 from holdfast_node.tenants.rates import Upkeep
 
 COLUMNS_PIECES_MAX: Final = 4
 """Columns that are larger than this many pieces of a low limit are divided."""
+REFUSAL_COST: Final = 32
+"""Of one answer with errors, as a queue counts costs."""
 _COLUMNS: Final = ("get_many", "put_many")
 _DAMAGED: Final = pb.Operation()
 
@@ -38,6 +47,28 @@ class Owner(Protocol):
     def run_ops(self, frame: Frame, data: list[bytes], ops: list[Op | DecodeError]) -> None: ...
     def refuse_ops(self, frame: Frame, sequences: list[int], size_bytes: int, why: HoldfastError) -> None: ...
     def has_left_queue(self, work: QueuedFrame) -> None: ...
+
+
+class _FailedWrites:
+    """The writes of a frame that its client may send again. A range stands for all keys."""
+
+    def __init__(self) -> None:
+        self.latest: HoldfastError | None = None
+        self._by_key: dict[bytes, HoldfastError] = {}
+        self._has_range = False
+
+    def add(self, op: Op, problem: HoldfastError) -> None:
+        if op.kind and not op.level:  # no kind: it was refused without being decoded
+            self.latest = problem.under(Outcome.REFUSED)
+            self._by_key.update(dict.fromkeys(op.keys(), self.latest))
+            self._has_range |= op.range is not None
+
+    def before(self, op: Op) -> HoldfastError | None:
+        """The failure of a write that this operation must not overtake."""
+        if op.level:
+            return None
+        found = next((self._by_key[key] for key in op.keys() if key in self._by_key), None)  # noqa: SIM118
+        return found or (self.latest if self._has_range or op.range is not None else None)
 
 
 class QueuedFrame(Work):
@@ -51,55 +82,66 @@ class QueuedFrame(Work):
         self._context = context
         self._owner = owner
         self._frame = frame
-        self._data = deque(operations)  # those that have not started
-        self._next: pb.Operation | None = None  # the first of them, parsed
-        self._refused: list[bytes] = []
+        # Operations are copied out of the frame one by one: all at once can take several ms.
+        self._operations = operations
+        self._left = len(operations)  # those that have not started
+        self._front: deque[bytes] = deque()  # the first of them, as far as they have been copied
+        self._next: pb.Operation | None = None  # the very first, parsed
+        self._rows = 0  # of those that have started
+        self._refused: list[bytes] = []  # by the queue; decoded only if another operation starts after them
+        self._failed = _FailedWrites()
         self._taken: tuple[list[bytes], list[Op | DecodeError]] = [], []
         self._pieces: deque[tuple[Piece, int]] = deque()  # each with the number of operations after it
 
     def is_over(self) -> bool:
-        return not self._data
+        return not self._left
 
     def _peek(self) -> pb.Operation:
         if self._next is None:
+            if not self._front:
+                self._front.append(self._operations[-self._left])
             try:
-                self._next = pb.Operation.FromString(self._data[0])
+                self._next = pb.Operation.FromString(self._front[0])
             except WireError:
                 self._next = _DAMAGED
         return self._next
 
     def _pop(self) -> bytes:
+        """Call `_peek` first."""
         self._next = None
-        return self._data.popleft()
+        self._left -= 1
+        return self._front.popleft()
+
+    def _put_back(self, data: list[bytes]) -> None:
+        self._front.extendleft(reversed(data))
+        self._left += len(data)
 
     def upkeep(self) -> Upkeep | None:
-        operation = self._peek()
-        kind = upkeep_of(operation)
-        if kind is Upkeep.DELETE and any(operation.key in data for data in self._refused):
-            return None
-        return kind
+        return upkeep_of(self._peek())
 
     def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
         if self.queue.rates.buckets:
             self._divide_columns(keys_max, bytes_max)
         data: list[bytes] = []
         parsed: list[pb.Operation] = []
-        while self._data:
-            keys_max -= keys_of(self._peek())
-            bytes_max -= len(self._data[0])
+        while self._left:
+            keys_max -= keys_of(operation := self._peek())
+            bytes_max -= len(self._front[0])
             if data and (keys_max < 0 or bytes_max < 0):
                 break
-            parsed.append(self._peek())
+            parsed.append(operation)
             data.append(self._pop())
         units = self._context.routing.hashed_by(self._frame.namespace)
         is_damaged = any(operation is _DAMAGED for operation in parsed)
         ops = decode_each(data, units) if is_damaged else decode_operations(parsed, data, units)
+        valid = [op for op in ops if isinstance(op, Op)]
         self._taken = data, ops
-        return [op for op in ops if isinstance(op, Op)]
+        self._rows += row_count(valid) + len(ops) - len(valid)
+        return valid
 
     def _divide_columns(self, keys_max: float, bytes_max: float) -> None:
         """They could use up many seconds of the limit at once."""
-        operation, data = self._peek(), self._data[0]
+        operation, data = self._peek(), self._front[0]
         kind, keys = operation.WhichOneof("kind"), keys_of(operation)
         keys_max, bytes_max = COLUMNS_PIECES_MAX * keys_max, COLUMNS_PIECES_MAX * bytes_max
         if kind not in _COLUMNS or keys == 1 or (keys <= keys_max and len(data) <= bytes_max):
@@ -109,34 +151,69 @@ class QueuedFrame(Work):
         self._pop()
         if kind == "get_many":  # its client asks again for the rows that the answer lacks
             del operation.get_many.keys[max(1, int(min(keys, keys_max))) :]
-            self._data.appendleft(operation.SerializeToString())
+            self._put_back([operation.SerializeToString()])
         else:
-            self._data.extendleft(reversed(rows.rows_of(data)))
+            self._put_back(rows.rows_of(data))
             self._frame.left += keys - 1
 
     def start(self, piece: Piece) -> None:
         (data, ops), self._taken = self._taken, ([], [])
-        self._pieces.append((piece, len(self._data)))
-        self._owner.run_ops(self._frame, data, ops)
-        if not self._data:
-            self._owner.has_left_queue(self)
+        self._pieces.append((piece, self._left))
+        if self._rows > limits.FRAME_OPERATIONS_MAX:
+            self._frame.refuse_sequences(messages.sequences_of(data), convert.too_many_operations(self._rows))
+        else:
+            if self._refused or self._failed.latest:
+                data, ops = self._refuse_overtaking(data, ops)
+            self._owner.run_ops(self._frame, data, ops)
+        self._leave_if_over()
+
+    def _refuse_overtaking(
+        self, data: list[bytes], ops: list[Op | DecodeError]
+    ) -> tuple[list[bytes], list[Op | DecodeError]]:
+        """Refuses the writes that follow a failed one. Returns the other operations."""
+        refused, self._refused = self._refused, []
+        for op in decode_each(refused, self._context.routing.hashed_by(self._frame.namespace)):
+            if isinstance(op, Op) and self.refusal is not None:
+                self._failed.add(op, self.refusal)
+        others = []
+        for at, op in enumerate(ops):
+            if isinstance(op, Op) and (problem := self._failed.before(op)):
+                self._failed.add(op, problem)
+                self._frame.refuse_sequences((op.sequence,), problem)
+            else:
+                others.append(at)
+        return [data[at] for at in others], [ops[at] for at in others]
+
+    def note(self, reply: Reply) -> None:
+        """Learns which writes have failed, if operations are still to start."""
+        outcome = reply.outcome
+        if self._left and isinstance(outcome, HoldfastError | list):
+            outcomes = outcome if isinstance(outcome, list) else [outcome] * len(reply.ops)
+            for op, found in zip(reply.ops, outcomes, strict=True):
+                if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
+                    self._failed.add(op, found)
 
     def refuse(self, problem: HoldfastError) -> int:
         sequences: list[int] = []
-        size_bytes = further_rows = 0
-        while self._data and len(sequences) < PIECE_COST and not (sequences and upkeep_of(self._peek())):
+        size_bytes = further_rows = cost = 0
+        while self._left and cost < PIECE_COST and not (sequences and self.upkeep()):
             operation = self._peek()
             sequences.append(operation.sequence)
             if not operation.key and operation.WhichOneof("kind") in _COLUMNS:
                 further_rows += max(0, keys_of(operation) - 1)
             self._refused.append(data := self._pop())
             size_bytes += len(data)
+            cost = len(sequences) + size_bytes // (4 * KEY_COST_BYTES)  # its bytes are only copied
         if self.queue is self._frame.tenant.queue:  # the answer counts columns as one operation
             self._context.count_refusal(self._frame.namespace, problem, further_rows)
         self._owner.refuse_ops(self._frame, sequences, size_bytes, problem)
-        if not self._data:
+        self._leave_if_over()
+        return REFUSAL_COST + cost
+
+    def _leave_if_over(self) -> None:
+        if not self._left:
+            self._operations, self._refused = (), []
             self._owner.has_left_queue(self)
-        return len(sequences)
 
     def answered(self) -> None:
         """Ends the pieces whose answers have been sent, judging by their number."""
@@ -145,6 +222,6 @@ class QueuedFrame(Work):
 
     def abandon(self) -> None:
         """The client has gone."""
-        self._data.clear()
+        self._operations, self._left = (), 0
         while self._pieces:
             self.queue.end(self._pieces.popleft()[0])

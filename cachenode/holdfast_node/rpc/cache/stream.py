@@ -41,7 +41,7 @@ from holdfast_node.requests.rows import take_apart
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache.frame import Frame
 from holdfast_node.rpc.cache.queued_frame import QueuedFrame
-from holdfast_node.tenants.queue import WAITING_COST_MAX
+from holdfast_node.tenants.queue import REST_FACTOR, WAITING_COST_MAX
 from holdfast_node.tenants.tenants import Tenant
 from holdfast_node.v1 import frame_pb2 as private
 
@@ -49,6 +49,8 @@ PONG_EVERY_S = 0.08
 """Less than the time after which the SDK pings."""
 # What a refused frame costs: to receive it, and to send the errors.
 REFUSAL_S, REFUSAL_S_PER_OPERATION, REFUSAL_S_PER_BYTE = 100e-6, 2e-6, 2e-9
+OWN_REST_FACTOR_MAX = 16 * REST_FACTOR
+"""As if so many streams of its tenant were refused as often."""
 _PONG = pb.StreamResponse(pong=True).SerializeToString()
 _GOODBYE = pb.StreamResponse(goodbye=True).SerializeToString()
 # Cached, because every stream begins with the map.
@@ -101,6 +103,8 @@ class CacheStream:
         """Waits until the queues have room for more frames of this stream, and its rest is over."""
         now = self._context.now
         pong_at = now() + PONG_EVERY_S
+        if not self._is_node:
+            await asyncio.sleep(0)  # its next frame would only wait: others go first
         while (left_s := self._held_back_s()) > 0:
             if now() >= pong_at:
                 self._notify(_PONG)
@@ -181,7 +185,8 @@ class CacheStream:
             self._count(frame, len(data), len(operations))
             frame.earlier = {}
             work = self._queued[frame] = QueuedFrame(context, self, queue, frame, operations)
-            is_alone = len(operations) == 1 and not self._waiting
+            # The operations that a node forwards are independent calls.
+            is_alone = len(operations) == 1 and (self._is_node or not self._waiting)
             self._waiting.add(work)
             queue.enter(work, may_go_first=is_alone)
         else:
@@ -236,7 +241,9 @@ class CacheStream:
         """The link of a node also carries other namespaces, so it is always read."""
         if not self._is_node:
             took_s = REFUSAL_S + operations * REFUSAL_S_PER_OPERATION + size_bytes * REFUSAL_S_PER_BYTE
-            self._rest_until = tenant.queue.rest_until(took_s)
+            # The rests of a tenant add up. But a light client must not rest for another one's flood.
+            own_until = max(self._rest_until, self._context.now()) + OWN_REST_FACTOR_MAX * took_s
+            self._rest_until = max(self._rest_until, min(tenant.queue.rest_until(took_s), own_until))
 
     def _greet(self, raw: private.RawStreamRequest) -> HoldfastError | None:
         if self._session and not raw.hello:
@@ -300,6 +307,8 @@ class CacheStream:
         if self._over:
             self._context.unsent.settle(reply.owed)
             return
+        if self._waiting and (work := self._queued.get(reply.batch)):
+            work.note(reply)
         answered = min(row_count(reply.ops), reply.batch.working)  # 0: refused without decoding
         reply.batch.working -= answered
         self._context.hold(reply.batch.tenant, -answered, 0)

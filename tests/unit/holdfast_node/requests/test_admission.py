@@ -9,6 +9,7 @@ from holdfast_node.requests import admission
 from holdfast_node.requests.admission import BATCH_MAX, Queue, Ticket
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.tenants.light_traffic import LightTraffic
 from holdfast_node.tenants.tenants import Tenant
 
 
@@ -118,7 +119,7 @@ def test_a_stuck_shard_holds_up_only_one_batch(monkeypatch):
 def test_a_namespace_that_has_filled_the_node_does_not_lock_out_another():
     """Also not a hurried one, which has less room than the patient flood holds."""
     context = NodeContext("test", 1, None, Traffic(), float, int, str)
-    flood, light = (Tenant(name, float, lambda: None) for name in ("flood", "light"))
+    flood, light = (Tenant(name, LightTraffic(), float, lambda: None) for name in ("flood", "light"))
     while not admission.refusal(context, flood, 1000, 1000, 0):
         context.hold(flood, 1000, 1000)
 

@@ -11,8 +11,17 @@ from holdfast_node import node_messages
 from holdfast_node.cache.op import DELETE, GET, PUT, TOUCH, Op
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 from holdfast_node.placement.policies.rate_slices import slices_for
-from holdfast_node.tenants.queue import IN_PROGRESS_COST, LIMIT_WAIT_S, PIECE_COST, REST_FACTOR, Work
-from holdfast_node.tenants.rates import UPKEEP_PER_S_MIN, Upkeep
+from holdfast_node.tenants.queue import (
+    CALL_COST,
+    GIVING_WAY_COST,
+    GIVING_WAY_COST_PER_S,
+    IN_PROGRESS_COST,
+    LIMIT_WAIT_S,
+    PIECE_COST,
+    REST_FACTOR,
+    Work,
+)
+from holdfast_node.tenants.rates import UPKEEP_PER_S_MIN, UPKEEP_PER_S_WITHOUT_LIMIT, Upkeep
 from holdfast_node.tenants.tenants import ACTIVE_S, Tenants
 
 from tests import counted_time
@@ -188,6 +197,76 @@ async def test_slices_follow_the_tenant_and_stay_without_a_leader():
 
 
 @simulated
+async def test_a_slice_of_nothing_does_not_outlive_the_placement_leader():
+    """The node was active without demand. Then the clients come, and no report is answered any more."""
+    cluster = Cluster(operations_per_s=300)
+    stop = cluster.load(0, callers=4)
+    for _ in range(30):
+        cluster.nodes[1].of("a")
+        await asyncio.sleep(0.1)
+    stop()
+    cluster.has_leader = False
+    cluster.load(1, callers=4)
+    await asyncio.sleep(ACTIVE_S + 1)
+
+    assert await cluster.rate(5) == pytest.approx(100, rel=0.1)
+
+
+@simulated
+async def test_renewals_pass_the_flood_of_a_tenant_without_limits():
+    """A lone one goes first. One that has to wait is not refused with the others."""
+    cluster = Cluster()
+    cluster.nodes[0].of("b")
+    cluster.send(0, count=1_000_000, timeout_s=0.2)
+    assert cluster.send(0, kind=TOUCH).left == 0
+
+    await cluster.send(0, count=2, kind=TOUCH, timeout_s=0.2).done.wait()
+    assert len(cluster.refusals) == 1
+
+
+@simulated
+async def test_deletes_that_pass_the_bytes_are_bounded():
+    """Also without a limit on operations."""
+    cluster = Cluster(bytes_per_s=1024)
+    cluster.send(0, size=1_000_000)
+    cluster.load(0, callers=20, count=1000, kind=DELETE)
+    await asyncio.sleep(1)
+
+    assert await cluster.rate(2) == pytest.approx(UPKEEP_PER_S_WITHOUT_LIMIT, rel=0.1)
+
+
+@simulated
+async def test_a_hurried_request_is_refused_in_time_behind_a_flood():
+    """The patient ones before it go on."""
+    cluster = Cluster()
+    cluster.nodes[0].of("b")
+    flood = cluster.send(0, count=200_000)
+    await cluster.send(0, timeout_s=0.1).done.wait()
+    assert now() < 0.1
+
+    await flood.done.wait()
+    assert len(cluster.refusals) == 1
+
+
+@pytest.mark.parametrize("case", [0, 1], ids=["same node", "another node"])
+@simulated
+async def test_a_flood_gives_way_to_light_traffic_while_it_lasts(case):
+    """A rare request does not slow it down for long."""
+    cluster = Cluster()
+    stop = cluster.load(case, per_s=50, name="b")
+    await asyncio.sleep(0.6)
+    cluster.load(0, callers=4, count=1024)
+    await asyncio.sleep(0.1)
+    paced = GIVING_WAY_COST_PER_S * PIECE_COST / (PIECE_COST + CALL_COST)
+    assert await cluster.rate(0.5) == pytest.approx(paced, rel=0.1)
+
+    stop()
+    await asyncio.sleep(1.6)
+    assert cluster.nodes[0].of("a").is_shared
+    assert await cluster.rate(0.1) == pytest.approx(IN_PROGRESS_COST / ANSWER_S, rel=0.1)
+
+
+@simulated
 async def test_a_flood_of_deletes_is_bounded_and_stops_no_renewal():
     """Renewals go ahead of what waits."""
     cluster = Cluster(operations_per_s=10)
@@ -224,6 +303,8 @@ async def test_little_is_in_progress_while_another_namespace_is_active_anywhere(
     await asyncio.sleep(ANSWER_S / 2)
     assert flood.in_progress == IN_PROGRESS_COST
     assert cluster.send(0, name="b").in_progress == 1
+    await asyncio.sleep(3 * ANSWER_S)
+    assert 0 < flood.in_progress <= GIVING_WAY_COST
     await flood.done.wait()
     assert max(count for *_, count in cluster.started) == PIECE_COST
 
@@ -240,7 +321,7 @@ async def test_a_shard_that_does_not_answer_does_not_stop_its_namespace():
     await cluster.send(0).done.wait()
     assert (now() < 0.2, cluster.refusals) == (True, [])
 
-    await cluster.send(0, count=4096, answer_s=math.pi, timeout_s=0.2).done.wait()
+    await cluster.send(0, count=40_960, answer_s=math.pi, timeout_s=0.2).done.wait()
     assert "more than its share" in cluster.refusals[0].message
 
 
