@@ -278,6 +278,31 @@ def test_a_follower_without_memory_for_two_states_drops_its_own_before_it_builds
     assert (behind.tape(), dropped) == (leader.tape(), [2])
 
 
+def test_a_bad_image_that_was_to_be_loaded_in_place_does_not_prevent_the_next_start() -> None:
+    """Its file was the latest one, which a start cannot skip."""
+    cluster = Cluster(seed=5, log_limits=OFTEN)
+    leader, _, behind = behind_the_log(cluster)
+    assert behind.driver is not None
+    behind.driver.fits_twice = lambda _: False
+
+    def spoil(source: int, target: int, message: PeerMessage) -> PeerMessage:
+        if isinstance(message, RaftMessage) and isinstance(message.body, SnapshotChunk) and message.body.last:
+            return message._replace(body=message.body._replace(data=b"end0"))
+        return message
+
+    cluster.network.tamper = spoil
+    cluster.rejoin(behind)
+    assert cluster.world.run_until(lambda: bool(behind.group().stopped), 120)
+    cluster.world.run_for(1.0)
+    cluster.network.tamper = lambda _source, _target, message: message
+
+    behind.kill()
+    behind.start()
+    cluster.settle()
+
+    assert behind.tape() == leader.tape()
+
+
 def test_a_requested_snapshot_shortens_the_log_to_lowered_limits_even_without_new_entries() -> None:
     """Otherwise a node that is short of memory would hold back writes for ever. Tiny entries count too."""
     cluster = Cluster(seed=5, log_limits=LogLimits(snapshot_after_bytes=1 << 30))

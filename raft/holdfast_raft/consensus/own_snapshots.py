@@ -73,6 +73,11 @@ class OwnSnapshots:
         """Keeps the entries after `index` in memory for a copy of this group. None: there is no copy."""
         self._keep_after = float("inf") if index is None else index
 
+    @property
+    def is_copied(self) -> bool:
+        """Whether entries are kept for a copy."""
+        return self._keep_after != float("inf")
+
     # ---- taking one ----------------------------------------------------------------------------------
 
     def step(self, is_receiving: Callable[[], bool]) -> None:
@@ -168,6 +173,10 @@ class OwnSnapshots:
         """A leader's snapshot at `position` is durable and installed."""
         self.position = position
         self._applied_bytes = 0
+
+    def discard(self, index: int) -> None:
+        """Removes a leader's snapshot that is durable but cannot be installed."""
+        self._node.files(lambda: self._node.store.remove(self._group.id, index), _log_failure)
 
     def remove_older(self, lsn: int) -> None:
         """Removes older snapshots once the BASE record `lsn` is durable."""

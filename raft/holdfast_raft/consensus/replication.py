@@ -306,6 +306,7 @@ class Replication:
             lsn = group.engine.install(last.index, last.snapshot_term)
             self._snapshots.installed(LogPosition(last.index, last.snapshot_term))
             group.snapshot_installed(last.index)
+            logger.info("group %d: installed the leader's snapshot at index %d", group.id, last.index)
         else:
             lsn = group.journal.appended_lsn
         # The leader may have changed; the new one's chunks were ignored while this file was synced.
@@ -316,7 +317,8 @@ class Replication:
     def _load_in_place(self, index: int) -> Builder | None:
         """Frees the state, and builds the next one from the received file. None: the replica has stopped.
 
-        It blocks the loop, so that nobody sees the replica without a state.
+        It blocks the loop, so that nobody sees the replica without a state. Only here is the image checked.
+        A bad one is removed, so that the next process starts from the earlier snapshot and its log.
         """
         group, store = self._group, self._node.store
         self._node.drop_state(group.id)
@@ -331,6 +333,7 @@ class Replication:
             builder.finish()
         except (CorruptImage, SnapshotDamaged, OSError) as error:
             group.stop(f"the snapshot that it received at index {index} cannot be read: {error}")
+            self._snapshots.discard(index)
             return None
         return builder
 

@@ -249,6 +249,10 @@ class SnapshotStore:
         """Opens a snapshot for reading. It stays readable until it is closed, even if it is removed."""
         return SnapshotReader(self.disk.open(info.path), info)
 
+    def remove(self, group: int, index: int) -> None:
+        """Removes the snapshot at `index`. Blocks."""
+        self._remove(group, lambda each: each == index)
+
     def remove_older(self, group: int, keep_index: int) -> None:
         """Removes the snapshots below `keep_index`. Blocks."""
         self._remove(group, lambda index: index < keep_index)
