@@ -1,9 +1,10 @@
 """Offers three nodes far more than their memory holds: `python -m bench.full_nodes`.
 
-Writers fill an evicting and a non-evicting namespace while a reader runs. Halfway one node is killed, and
-started again after another tenth. At the end every acknowledged key of the non-evicting namespace is read
-back, and the largest values are deleted. The exit status is 1 if a node ends by itself or passes
-its cap, a read fails, a key is lost, or the deletes make no room.
+Writers fill an evicting and a non-evicting namespace while a reader runs. Halfway one node is killed. It is
+started again after another tenth, and a backup is made after seven tenths. At the end every acknowledged key
+of the non-evicting namespace is read back, the replicas are compared, and the largest values are deleted.
+The exit status is 1 if a node ends by itself or passes its cap, a read or the backup fails, a key is lost,
+replicas differ, or the deletes make no room.
 """
 
 from __future__ import annotations
@@ -25,12 +26,13 @@ from holdfast.errors import HoldfastError, SomeFailedError
 from holdfast_node.limits import MIB
 
 from bench import processes
-from tests.integration.process_cluster import NodeProcess, ProcessCluster
+from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually
 
 WRITERS = 4
 """For each namespace."""
 BATCH_KEYS = 2000
 TIMEOUT_S = 30.0
+REPORT_S = 10
 RLIMITS = {"data": resource.RLIMIT_DATA, "as": resource.RLIMIT_AS}
 
 
@@ -52,6 +54,8 @@ class Run:
         self.peaks = dict.fromkeys(cluster.nodes, 0)
         self.slowest_read_s = 0.0
         self._numbers = itertools.count()
+        self._began = time.monotonic()
+        self._down: NodeProcess | None = None
 
     def start(self, node: NodeProcess, *, init: bool = False) -> None:
         """Starts a node under its cap."""
@@ -67,6 +71,23 @@ class Run:
             limit = group / "memory.max"
             (limit if limit.exists() else group / "memory.limit_in_bytes").write_text(str(cap))
             (group / "cgroup.procs").write_text(str(node.pid))
+
+    def command(self, *words: str) -> None:
+        arguments = [sys.executable, "-m", "holdfast_cli", *words, "--endpoints", self.cluster.endpoints]
+        subprocess.run(arguments, check=True)
+
+    def say(self, what: str) -> None:
+        refused = self.outcomes["kept OUT_OF_SPACE"]
+        so_far = f"{self.offered_bytes // MIB} MiB offered, {len(self.kept)} kept, {refused} refused"
+        print(f"{time.monotonic() - self._began:4.0f} s, {so_far}: {what}", flush=True)
+
+    async def watch(self) -> None:
+        while True:
+            await asyncio.sleep(REPORT_S)
+            nodes = [node for node in self.cluster.nodes.values() if node is not self._down]
+            for node in nodes:
+                self.note_peak(node)
+            self.say(f"resident MiB {[processes.rss_bytes(node.pid) // MIB for node in nodes]}")
 
     def note_peak(self, node: NodeProcess) -> None:
         assert node.is_running(), f"node {node.number} ended by itself:\n{node.log()}"
@@ -107,15 +128,22 @@ class Run:
                     self.outcomes[f"read {problem.reason.name}"] += 1
                 self.slowest_read_s = max(self.slowest_read_s, time.monotonic() - began)
 
-    async def restart(self, node: NodeProcess) -> None:
+    async def disturb(self, node: NodeProcess) -> None:
         """The node misses so much that it needs snapshots."""
         await self.offered(0.5)
         self.note_peak(node)
+        self._down = node
         node.kill()
+        self.say(f"node {node.number} is killed")
         await self.offered(0.6)
         self.start(node)
+        self._down = None
+        self.say(f"node {node.number} starts")
+        await self.offered(0.7)
+        self.say("the backup starts")
+        await asyncio.to_thread(self.command, "backup", "create", str(self.cluster.home / "backups"))
+        self.say("the backup is complete")
         await self.offered(1)
-        await asyncio.to_thread(self.cluster.wait_ready)
 
     async def check(self, client: holdfast.Client) -> None:
         step = max(1, min(BATCH_KEYS, 16 * MIB // max(self.options.sizes)))
@@ -123,7 +151,10 @@ class Run:
             keys = self.kept[at : at + step]
             for key, found in zip(keys, await client.get_many(keys, timeout_s=TIMEOUT_S), strict=True):
                 assert found.value == value_of(key), f"{key} is lost"
-        print(f"all {len(self.kept)} acknowledged keys are there")
+        self.say("all acknowledged keys are there")
+        await asyncio.to_thread(self.cluster.wait_ready)
+        await asyncio.to_thread(eventually, self.cluster.digests_agree, "equal replicas", 10 * TIMEOUT_S)
+        self.say("the replicas are equal")
         await client.delete_range(prefix=f"{max(self.options.sizes)}/", timeout_s=10 * TIMEOUT_S)
         end = time.monotonic() + TIMEOUT_S
         while not await self.put(client, [f"{max(self.options.sizes)}/again"]):
@@ -136,9 +167,9 @@ class Run:
             holdfast.connect(self.cluster.endpoints, namespace="kept") as kept,
         ):
             async with asyncio.TaskGroup() as group:
-                work = [self.read(kept), *map(self.write, [cache, kept] * WRITERS)]
+                work = [self.watch(), self.read(kept), *map(self.write, [cache, kept] * WRITERS)]
                 tasks = [group.create_task(each) for each in work]
-                await self.restart(self.cluster.nodes[3])
+                await self.disturb(self.cluster.nodes[3])
                 for task in tasks:
                     task.cancel()
             await self.check(kept)
@@ -146,34 +177,25 @@ class Run:
 
 def run(folder: Path, options: argparse.Namespace) -> bool:
     cluster = ProcessCluster(folder)
-    this, began = Run(cluster, options), time.monotonic()
+    this = Run(cluster, options)
     try:
         for node in cluster.nodes.values():
             this.start(node, init=True)
         cluster.wait_ready()
-        create = [
-            sys.executable,
-            "-m",
-            "holdfast_cli",
-            "namespace",
-            "create",
-            "--endpoints",
-            cluster.endpoints,
-        ]
-        subprocess.run([*create, "cache", "--hashed", "--budget", options.budget], check=True)
-        subprocess.run([*create, "kept", "--hashed", "--noevict"], check=True)
+        this.command("namespace", "create", "cache", "--hashed", "--budget", options.budget)
+        this.command("namespace", "create", "kept", "--hashed", "--noevict")
         uvloop.run(this.measure())
     finally:
-        print(f"{this.offered_bytes // MIB} MiB offered in {time.monotonic() - began:.0f} s")
+        this.say("the end")
         print(*(f"{name}: {count}" for name, count in sorted(this.outcomes.items())), sep="\n")
         print(f"slowest read: {this.slowest_read_s:.1f} s")
         try:
             for node in cluster.nodes.values():
                 this.note_peak(node)
-                peak, shards = this.peaks[node.number] // MIB, len(node.replicas())
-                print(
-                    f"node {node.number}: peak {peak} of {options.mib[node.number - 1]} MiB, {shards} shards"
-                )
+                peak, cap = this.peaks[node.number] // MIB, options.mib[node.number - 1]
+                log = (node.config.parent / "log").read_text()
+                received = log.count("installed the leader's snapshot")
+                print(f"node {node.number}: peak {peak} of {cap} MiB, {received} snapshots received")
         finally:
             cluster.close()
             if options.cap not in ("setting", *RLIMITS):
