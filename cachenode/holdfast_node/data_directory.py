@@ -12,6 +12,7 @@
     configured.json  the configured node addresses that the cluster already knew; a hint
     backup.times     when the latest backups have finished; a hint
     differences.json the replicas that this node has found to differ; a hint
+    memory.json      the memory limits that the other nodes have reported last; a hint
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -52,6 +53,7 @@ CONFIGURED = "configured.json"
 ACCESS = "access.table"
 BACKUP_TIMES = "backup.times"
 DIFFERENCES = "differences.json"
+MEMORY_LIMITS = "memory.json"
 RECOVERY = "recovery"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
@@ -256,6 +258,17 @@ class DataDirectory:
     def save_differences(self, differences: bytes) -> None:
         """Stores the results of comparisons. Not synced, as it is a hint. Raises OSError."""
         self._replace_hint(DIFFERENCES, differences)
+
+    def saved_memory_limits(self) -> dict[int, int]:
+        """What `save_memory_limits` wrote last."""
+        with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
+            document = json.loads((self.path / MEMORY_LIMITS).read_bytes())
+            return {int(node): int(limit) for node, limit in document.items()}
+        return {}
+
+    def save_memory_limits(self, limits: Mapping[int, int]) -> None:
+        """Stores the memory limit of each other node. Not synced, as it is a hint. Raises OSError."""
+        self._replace_hint(MEMORY_LIMITS, json.dumps(limits).encode() + b"\n")
 
     def saved_recovery(self) -> bytes:
         """What `save_recovery` wrote last; empty: nothing yet."""

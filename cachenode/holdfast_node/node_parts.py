@@ -439,7 +439,9 @@ class NodeParts:
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
-        keeper = MemoryKeeper(self._core, self._measure_memory, self._reads_memory_reports, self._fit_buffers)
+        keeper = MemoryKeeper(
+            self._core, self._directory, self._measure_memory, self._reads_memory_reports, self._fit_buffers
+        )
         background.append(keeper.run())
         background.append(self._mark_namespaces())
         if self._tls is not None:
@@ -452,10 +454,12 @@ class NodeParts:
         self._core.start()
         self._driver.wake_soon()
 
-    def _measure_memory(self) -> memory.Use | None:
+    def _measure_memory(self, least_bytes: int) -> memory.Use | None:
         hosts = [node.address.rpartition(":")[0] for node in self._core.addresses.nodes()]
         nodes = max(1, hosts.count(self.config.advertise.rpartition(":")[0]))
-        return memory.own_limit(setting_bytes=self.config.memory_limit_bytes, nodes=nodes)
+        return memory.own_limit(
+            setting_bytes=self.config.memory_limit_bytes, nodes=nodes, least_bytes=least_bytes
+        )
 
     def _reads_memory_reports(self, node: int) -> bool:
         hello = self._transport.last_hello(node)

@@ -6,12 +6,21 @@ and nothing that is deleted or shrinks is subtracted. operations.py decides what
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, INT64_MIN, PUT, Op
+from holdfast_node.cache.op import (
+    COMPARE_AND_SET,
+    EITHER,
+    INCREMENT,
+    INT64_MIN,
+    NO_REVISION,
+    PUT,
+    PUT_MANY,
+    Op,
+)
 from holdfast_node.cache.policy import Size
 from holdfast_node.limits import KEY_OVERHEAD_BYTES
 
@@ -39,6 +48,18 @@ def of(space: Keyspace, ops: Iterable[Op]) -> Growth:
         if more_bytes > before:
             most_bytes, most_keys = max(most_bytes, written), max(most_keys, len(rows))
     return Growth(Size(more_bytes, more_keys), Size(most_bytes, most_keys))
+
+
+def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
+    """Whether each write puts a new key, without a condition, that the budget has no room for. Exact."""
+    room = space.policy.budget_bytes - space.buckets.byte_count
+    return all(
+        op.kind in (PUT, PUT_MANY) and op.if_revision == NO_REVISION and op.presence == EITHER for op in ops
+    ) and all(
+        len(key) + len(value) + KEY_OVERHEAD_BYTES > room and space.buckets.get(key) is None
+        for rows in _writes(ops)
+        for key, value in rows
+    )
 
 
 def _writes(ops: Iterable[Op]) -> Iterator[list[tuple[bytes, bytes]]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from holdfast.errors import Reason
+from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult
@@ -33,6 +33,10 @@ class MemoryBound(NamedTuple):
             budget_bytes=min(policy.budget_bytes, self.budget_bytes or policy.budget_bytes),
             history_bytes=min(policy.history_bytes, self.history_bytes or policy.history_bytes),
         )
+
+    def refusal(self) -> HoldfastError:
+        """For writes that do not fit the bounded budget."""
+        return error(Reason.OUT_OF_SPACE, self.why, retry_after_ms=RETRY_AFTER_MS)
 
     def explained(self, result: OpResult) -> OpResult:
         """The result with the true cause of a refusal: the state knows only its budget."""

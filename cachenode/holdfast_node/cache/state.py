@@ -139,6 +139,10 @@ class State:
         """What these writes would add if they were applied now."""
         return growth.of(self._space, ops)
 
+    def refuses_all(self, ops: Sequence[Op]) -> bool:
+        """Whether it is certain that none of these writes would fit if they were applied now."""
+        return not self.policy.eviction.evicts and growth.none_fits(self._space, ops)
+
     @property
     def memory_bytes(self) -> int:
         """An estimate of the memory that the keys take."""

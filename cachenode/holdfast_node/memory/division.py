@@ -11,10 +11,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from holdfast_node.limits import KEPT_SHARE, MIB
+from holdfast_node.limits import KEPT_SHARE, MIB, NODE_MEMORY_BYTES_MIN
 
 PROGRAM_BYTES: Final = 96 * MIB
 """The interpreter, the libraries and the stacks of threads."""
+REST_BYTES: Final = 768 * MIB
+"""With a fifth of its limit: what a large node needs besides its keys."""
+LIMIT_HALF_LIFE_S: Final = 600.0
 HIGH_SHARE: Final = 0.85
 """Of the limit. What the process uses beyond it is taken from the memory for keys."""
 RESUME_SHARE: Final = 0.98
@@ -34,8 +37,19 @@ class Footprint(NamedTuple):
 
 def capacity(limit_bytes: int) -> int:
     """The memory for keys. The rest is for logs, histories, requests, snapshots and the allocator's gaps."""
-    rest = min((limit_bytes + PROGRAM_BYTES) // 2, 768 * MIB + limit_bytes // 5)
+    rest = min((limit_bytes + PROGRAM_BYTES) // 2, REST_BYTES + limit_bytes // 5)
     return max(limit_bytes - rest, limit_bytes // 8)
+
+
+def least_limit(before_bytes: int, keys_bytes: int, elapsed_s: float) -> int:
+    """How far other processes may press the limit, which was `before_bytes` some seconds ago.
+
+    It falls at once to what the keys need, and slowly from there. Otherwise a short peak on the host of one
+    follower would empty the caches on all nodes.
+    """
+    ceiling = keys_bytes / KEPT_SHARE + min(COPIES_BYTES_MAX, keys_bytes / 2)
+    needed = min(2 * ceiling + PROGRAM_BYTES, (ceiling + REST_BYTES) * 5 / 4)  # the inverse of `capacity`
+    return int(max(NODE_MEMORY_BYTES_MIN, min(needed, before_bytes * 0.5 ** (elapsed_s / LIMIT_HALF_LIFE_S))))
 
 
 class Ceiling:
@@ -95,12 +109,17 @@ def fair_bound(total: int, sizes: Sequence[int]) -> int:
 
 
 def long_logs(budget_bytes: int, logs: Mapping[int, int]) -> tuple[list[int], list[int]]:
-    """The groups that should take a snapshot, and those whose writes must wait for it. logs: by group."""
-    total = sum(logs.values())
-    if total <= budget_bytes:
+    """The groups that should take a snapshot, and those whose writes must wait for it. logs: by group.
+
+    Writes wait only above twice the budget, and only for the longest logs, without which the others fit it.
+    """
+    rest = sum(logs.values())
+    if rest <= budget_bytes:
         return [], []
-    longest = max(logs, key=logs.__getitem__)
-    if total <= 2 * budget_bytes:
-        return [longest], []
-    long = [group for group, size in logs.items() if size * len(logs) > budget_bytes]
-    return long, long
+    if rest <= 2 * budget_bytes:
+        return [max(logs, key=logs.__getitem__)], []
+    shortest_first, paused = sorted(logs, key=logs.__getitem__), []
+    while rest > budget_bytes:
+        paused.append(shortest_first.pop())
+        rest -= logs[paused[-1]]
+    return paused, paused

@@ -7,17 +7,19 @@ which the leader proposes as its policy. So a follower, which cannot refuse an e
 Invariants:
 - Nothing here needs the placement group, and nothing changes a state except through an entry.
 - A node that is down still bounds its shards by its last limit, because it has to hold them when it returns.
-  It never makes writes wait.
+  The limit is stored for the next process. A node that is down never makes writes wait.
+- A new shard has a bound before its first turn.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, Protocol
 
 from holdfast_raft.consensus.log import LogLimits
 
@@ -42,12 +44,23 @@ SILENT_S: Final = 3.0
 TRIM_SHARE: Final = 0.75
 """Of the limit. Above it the gaps in the heap are returned, before they cost memory for keys."""
 TRIM_EVERY_S: Final = 1.0
+COLLECT_REST: Final = 100
+"""After a garbage collection the next one waits this many times as long as it took."""
 SMALL_SHARDS_SHARE: Final = 1 / 64
 """Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
 TOLERANCE: Final = 0.03
 """A bound is not changed by less than this, because each change takes an entry."""
+STORED_TOLERANCE: Final = 0.1
+"""The same for the stored limit of another node, which varies with the free memory of its host."""
 _LOG_LIMITS: Final = LogLimits(entry_bytes=160)
 """With plenty of memory. Entries count with their objects, here and where logs are shortened."""
+
+
+class LimitStore(Protocol):
+    """Keeps the limits of other nodes, by node: data_directory.DataDirectory."""
+
+    def saved_memory_limits(self) -> dict[int, int]: ...
+    def save_memory_limits(self, limits: Mapping[int, int]) -> None: ...
 
 
 class MemoryKeeper:
@@ -56,7 +69,8 @@ class MemoryKeeper:
     def __init__(
         self,
         core: NodeCore,
-        measure: Callable[[], memory.Use | None],
+        store: LimitStore,
+        measure: Callable[[int], memory.Use | None],
         understands: Callable[[int], bool],
         fit_buffers: Callable[[int], None],
     ) -> None:
@@ -64,19 +78,27 @@ class MemoryKeeper:
 
         Args:
             core: the node.
-            measure: returns the use and the limit of this process; None: they are unknown.
+            store: its data directory.
+            measure: returns the use and the limit of this process; None: they are unknown. It is given the
+                least limit that other processes may leave.
             understands: whether a node's program knows reports of memory.
             fit_buffers: is given the free memory, by which it limits requests, responses and watches.
         """
         self._core = core
         self._driver = core.driver
+        self._store = store
         self._measure = measure
         self._understands = understands
         self._fit_buffers = fit_buffers
         self._ceiling = division.Ceiling()
-        self._heard: dict[int, tuple[float, MemoryReport]] = {}
-        self._full: set[int] = set()
+        self._stored = store.saved_memory_limits()
+        self._heard = {node: (float("-inf"), MemoryReport(limit)) for node, limit in self._stored.items()}
+        self._reports: dict[int, MemoryReport] = {}  # of the nodes that bound a shard here, at the last check
+        self._checked_at = self._driver.clock.monotonic()
+        self._collect_at = 0.0
+        self._shard_count = 1
         core.receive_memory = self._receive
+        core.local_replicas.bound_memory = self._give_bound
         self._driver.fits_twice = self._fits_twice
         self._driver.drop_state = lambda group: core.local_replicas.shards[group].drop_state()
 
@@ -84,17 +106,25 @@ class MemoryKeeper:
         """Checks until it is cancelled."""
         trimmed_at = 0.0
         while True:
-            reports = self.check()
+            self.check()
             own, now = self._core.agent.memory, self._driver.clock.monotonic()
             if own.used_bytes > TRIM_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
                 trimmed_at = now
                 heap_trim.trim_soon()
-            least = min((report.limit_bytes for report in reports.values()), default=float("inf"))
+            if own.used_bytes > HIGH_SHARE * own.limit_bytes and now > self._collect_at:
+                self._collect_garbage(now)
+            least = min((report.limit_bytes for report in self._reports.values()), default=float("inf"))
             await asyncio.sleep(max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S)))
 
-    def check(self) -> dict[int, MemoryReport]:
-        """Does one round. Returns the state of each node that bounds a shard here."""
-        core = self._core
+    def _collect_garbage(self, began: float) -> None:
+        """Python collects by the number of objects, so a few cycles with large values could fill the node."""
+        gc.collect()
+        took_s = self._driver.clock.monotonic() - began
+        self._collect_at = began + max(TRIM_EVERY_S, COLLECT_REST * took_s)
+
+    def check(self) -> None:
+        """Does one round."""
+        core, now = self._core, self._driver.clock.monotonic()
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
@@ -102,15 +132,23 @@ class MemoryKeeper:
             for node in shard.group.members:
                 by_node[node].append(footprint)
         reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
-        if use := self._measure():
+        own = core.agent.memory
+        if use := self._measure(
+            division.least_limit(own.limit_bytes, own.keys_bytes, now - self._checked_at)
+        ):
             own = reports[core.node] = self._of_this_node(use, shards, by_node[core.node])
             self._publish(own, [node for node in by_node if node != core.node])
             self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
-        self._full = {node for node, report in reports.items() if report.is_full}
+        self._reports, self._checked_at, self._shard_count = reports, now, max(1, len(shards))
         for shard in shards:
-            members = {node: reports[node] for node in shard.group.members if node in reports}
-            shard.want_memory_bound(_bound(shard, members, len(shards)) if members else UNBOUNDED)
-        return reports
+            self._give_bound(shard)
+
+    def _give_bound(self, shard: Shard) -> None:
+        members = {node: self._reports[node] for node in shard.group.members if node in self._reports}
+        shard.want_memory_bound(_bound(shard, members, self._shard_count) if members else UNBOUNDED)
+
+    def _was_full(self, node: int) -> bool:
+        return node in self._reports and self._reports[node].is_full
 
     # ---- this node -------------------------------------------------------------------------------------
 
@@ -130,7 +168,7 @@ class MemoryKeeper:
             keys_bytes=keys_bytes,
             keys_bytes_max=ceiling,
             kept_bytes=division.kept_bytes(replicas),
-            is_full=division.is_full(ceiling, replicas, was_full=self._core.node in self._full),
+            is_full=division.is_full(ceiling, replicas, was_full=self._was_full(self._core.node)),
             cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
             history_bytes_max=division.fair_bound(buffer_bytes, [s.state.history_bytes for s in shards]),
             paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
@@ -140,12 +178,20 @@ class MemoryKeeper:
         """Asks for snapshots if the logs are too long. Returns the groups whose writes must wait for them.
 
         hurries: snapshots take no rest, because they and the sources of splits keep old values.
+
+        The entries that copies on other nodes still need have a budget of their own: no snapshot frees them,
+        and a copy that loses them starts over.
         """
         driver, groups = self._driver, self._driver.groups
         logs = {
             number: group.journal.held_bytes + _LOG_LIMITS.entry_bytes * len(group.journal)
             for number, group in groups.items()
         }
+        copied = [number for number, group in groups.items() if group.snapshots.is_copied]
+        for_copies = budget_bytes // 2 if hurries else 2 * budget_bytes
+        copied_bytes = min(_LOG_LIMITS.copied_bytes, for_copies // max(1, len(copied)))
+        for number in copied:
+            logs[number] = max(0, logs[number] - copied_bytes)
         if sum(logs.values()) > budget_bytes:  # no snapshot shortens the others
             serving = [
                 n for n, shard in self._core.local_replicas.shards.items() if shard.state.sealed is None
@@ -156,7 +202,7 @@ class MemoryKeeper:
             _LOG_LIMITS,
             snapshot_after_bytes=min(_LOG_LIMITS.snapshot_after_bytes, budget_bytes),
             trailing_bytes=min(_LOG_LIMITS.trailing_bytes, budget_bytes // 2 // max(1, len(groups))),
-            copied_bytes=min(_LOG_LIMITS.copied_bytes, budget_bytes // 4),
+            copied_bytes=copied_bytes,
             snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
         )
         if driver.disk_is_full():  # it takes no entries, and the other replicas go on without it
@@ -188,6 +234,13 @@ class MemoryKeeper:
 
     def _receive(self, node: int, report: MemoryReport) -> None:
         self._heard[node] = self._driver.clock.monotonic(), report
+        stored = self._stored.get(node, 0)
+        if abs(report.limit_bytes - stored) > STORED_TOLERANCE * stored:
+            self._stored[node] = report.limit_bytes
+            try:
+                self._store.save_memory_limits(self._stored)
+            except OSError as problem:
+                log.warning("node.memory_limits_not_kept: %s", problem)
 
     def _of_peer(self, node: int, shared: Sequence[Footprint]) -> MemoryReport:
         """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
@@ -197,7 +250,7 @@ class MemoryKeeper:
             report = MemoryReport(limit, keys_bytes_max=most, cache_bytes_max=most, history_bytes_max=limit)
         ceiling = report.keys_bytes_max
         return report._replace(
-            is_full=report.is_full or division.is_full(ceiling, shared, was_full=node in self._full),
+            is_full=report.is_full or division.is_full(ceiling, shared, was_full=self._was_full(node)),
             cache_bytes_max=min(report.cache_bytes_max, division.cache_bytes_max(ceiling, shared)),
         )
 

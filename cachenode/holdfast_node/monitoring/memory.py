@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from holdfast_node import heap_trim
-from holdfast_node.limits import NODE_MEMORY_BYTES_MIN
 from holdfast_node.monitoring.spare_cpu import control_groups
 
 log = logging.getLogger(__name__)
@@ -52,11 +51,13 @@ def nearest_limit(root: Path = Path("/"), setting_bytes: int = 0) -> Use | None:
     return max(found, key=lambda use: use.used_bytes / max(use.limit_bytes, 1), default=None)
 
 
-def own_limit(root: Path = Path("/"), setting_bytes: int = 0, nodes: int = 1) -> Use | None:
+def own_limit(
+    root: Path = Path("/"), setting_bytes: int = 0, nodes: int = 1, least_bytes: int = 0
+) -> Use | None:
     """What this process uses, and the most that it may use. None: unknown.
 
     Of a machine or a control group it may use what it has, and its share of what is free.
-    nodes: how many run on this host.
+    nodes: how many run on this host. least_bytes: other processes do not press the limit below this.
     """
     found = _read(_of_setting(root, setting_bytes))
     for used, limit in _read(_of_process(root)):
@@ -66,7 +67,7 @@ def own_limit(root: Path = Path("/"), setting_bytes: int = 0, nodes: int = 1) ->
     for own in _read(_resident(root)):
         for used, limit in _read(_of_machine(root), _of_groups(root)):
             share = max(1 / nodes, min(1, own / max(used, 1)))
-            most = max(own + int(share * (limit - used)), NODE_MEMORY_BYTES_MIN)
+            most = max(own + int(share * (limit - used)), least_bytes)
             found.append(Use(own, min(most, limit)))
     return min(found, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
 

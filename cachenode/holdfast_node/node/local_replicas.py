@@ -25,7 +25,7 @@ When to seal, copy or retire is decided in placement/controller.py.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Protocol
 
 from holdfast.keys import KeyRange
@@ -89,6 +89,8 @@ class LocalReplicas:
         self.replicas: dict[int, LocalReplica] = {}
         self.copies: dict[int, Copy] = {}
         self.waiting: dict[int, ReplicaDescriptor] = {}
+        self.bound_memory: Callable[[Shard], None] = lambda _: None
+        """Is given each new shard before its first turn. Set by memory/keeper.py."""
         # Created by this process; the creation record is not on disk yet.
         self._unsynced: set[int] = set()
 
@@ -365,6 +367,8 @@ class LocalReplicas:
         self.replicas[group.id] = replica
         self._owner.replica_added(replica)
         replica.bind(group, self._driver)
+        if isinstance(replica, Shard):
+            self.bound_memory(replica)
         # No map may contain the replica yet; after a restart the saved map may be outdated.
         self._owner.entries_learned((replica.entry,))
         if replica.state.sealed is not None:  # from its snapshot, before the replica was in `replicas`

@@ -190,7 +190,8 @@ class Shard:
 
     def drop_state(self) -> None:
         """Frees the state at once, to make room for the one that is installed in the same turn."""
-        while self.state.free(STEP_ITEMS):
+        before, self.state = self.state, State(self.state.policy)  # it stays if the next one cannot be read
+        while before.free(STEP_ITEMS):
             pass
 
     def want_eviction_policy(self, name: str) -> None:

@@ -75,6 +75,10 @@ WriteDone = Callable[[Outcomes | HoldfastError, int], None]
 _NOT_PROPOSED = error(Reason.INTERNAL, "an operation was left without an outcome; please report this")
 
 
+def _ignore(_outcome: Outcomes | HoldfastError, _index: int) -> None:
+    pass
+
+
 class Write:
     """The writes of one frame. `Shard.write` returns it, so that reads of the same frame can wait for it."""
 
@@ -234,6 +238,13 @@ class Writes:
             if write.settled:
                 self._take_first()
                 continue
+            if self._shard.memory_bound.why and self._finds_no_memory(write):
+                if entry.parts or self._proposed_at:  # they may make room
+                    break
+                if self._group.applied_index == self._group.status().last_index:
+                    self._take_first()
+                    self._settle(write, self._shard.memory_bound.refusal(), self._group.applied_index)
+                    continue
             if self._shard.slices.units and not self._has_room(write):
                 break
             size += write.size
@@ -251,6 +262,12 @@ class Writes:
             entry.parts.append(_Part(write, 0, len(write.ops)))
             write.proposed = len(write.ops)
         return entry
+
+    def _finds_no_memory(self, write: Write) -> bool:
+        """Whether the state would refuse the whole frame. In the log it would still cause snapshots."""
+        state = self._shard.state
+        is_bounded = self._shard.memory_bound.budget_bytes == state.policy.budget_bytes
+        return is_bounded and not write.proposed and state.refuses_all(write.ops)
 
     def _has_room(self, write: Write) -> bool:
         """False: the frame waits for a larger slice of its namespace's limits, and the others behind it."""
@@ -393,6 +410,8 @@ class Writes:
         except Exception:
             # A defect in one caller must not cost the other frames of the entry their answers.
             logger.exception("a write's callback failed")
+        # Its caller may hold the write. In such a cycle the values would wait for the garbage collector.
+        write.done = _ignore
         waiting, write.waiting = write.waiting, None
         for act in waiting or ():
             act()

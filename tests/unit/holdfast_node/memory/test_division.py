@@ -12,6 +12,7 @@ from holdfast_node.memory.division import (
     capacity,
     fair_bound,
     is_full,
+    least_limit,
     long_logs,
 )
 
@@ -58,4 +59,17 @@ def test_only_shards_with_long_logs_wait_for_snapshots():
     """A bulk load does not hold up the renewals of leases in another shard."""
     assert long_logs(100, {1: 60, 2: 40}) == ([], [])
     assert long_logs(100, {1: 100, 2: 40}) == ([1], [])
-    assert long_logs(100, {1: 150, 2: 60, 3: 1}) == ([1, 2], [1, 2])
+    assert long_logs(100, {1: 150, 2: 60, 3: 1}) == ([1], [1])
+    assert long_logs(100, {1: 150, 2: 160, 3: 60}) == ([2, 1], [2, 1])
+    assert long_logs(100, {1: 200, 2: 5} | dict.fromkeys(range(3, 50), 0)) == ([1], [1])
+
+
+@pytest.mark.parametrize("keys_bytes", [100 * MIB, GIB, 10 * GIB])
+def test_the_least_limit_holds_the_present_keys(keys_bytes):
+    """Of either kind. So other processes stop their growth at once, but evict them only slowly."""
+    limit = least_limit(100 * GIB, keys_bytes, 1.0)
+
+    assert limit < 5 * keys_bytes
+    assert not is_full(capacity(limit), [Footprint(keys_bytes, False)], was_full=False)
+    assert cache_bytes_max(capacity(limit), [Footprint(keys_bytes, True)]) >= keys_bytes
+    assert least_limit(limit, keys_bytes, 600.0) == max(256 * MIB, limit // 2)

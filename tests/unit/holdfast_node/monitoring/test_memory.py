@@ -119,4 +119,4 @@ def test_a_node_may_use_what_it_has_and_its_share_of_what_is_free(
     }
     write(tmp_path, files)
 
-    assert own_limit(tmp_path, setting_mib << 20, nodes) == (400 << 20, expected_mib << 20)
+    assert own_limit(tmp_path, setting_mib << 20, nodes, 256 << 20) == (400 << 20, expected_mib << 20)
