@@ -24,6 +24,7 @@ import click
 from holdfast_chaos.campaign import lines
 
 from tests.planted.bugs import BUGS
+from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 
 ROOT = Path(__file__).parents[2]
@@ -134,6 +135,7 @@ INVISIBLE = {
     "samples-spin": "it only uses CPU time of the node and breaks no promise",
     "restore-order": "a node evicts only near its memory budget, and the workloads stay below it",
     "eviction-by-local-recency": "a node evicts only near its memory budget, and the workloads stay below it",
+    **{bug.name: "the workloads stay below the budget and the limits" for bug in EVICTION_BUGS},
     "empty-replica-votes": "nodes without a replica get no vote requests; one that lost its disk is new",
     "tail-acked-unsynced": "in the harness, every end of a process that can lose power is a loss of power",
     "snapshot-name-unsynced": "in the harness, every end of a process that can lose power is a loss of power",

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import click
 
 from tests.planted.bugs import BUGS
+from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 
 ROOT = Path(__file__).parents[2]
@@ -30,6 +31,7 @@ SEARCHED_IN = {
     "sleeping-leader-unanswered": "sparse",
     "sealed-for-nobody": "reshape",
     **{bug.name: "reshape" for bug in RESHAPE_BUGS},
+    **{bug.name: "eviction" for bug in EVICTION_BUGS},
 }
 """Bugs that need more than 5 000 seeds of all profiles, or a profile that seeds never choose."""
 APART = 100_000

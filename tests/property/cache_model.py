@@ -7,6 +7,7 @@ It shares only the decoder, the result tuples and the limits with the real one.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -16,7 +17,7 @@ from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.op import ABSENT, COMPARE_AND_SET, DELETE, GET, INCREMENT, PRESENT, PUT, Compare, Op
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import BYTES, KEYS, Eviction, Policy, Size
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.sessions import value_bytes
 
@@ -63,10 +64,19 @@ class Model:
         self.sessions: dict[bytes, dict[str, Any]] = {}
         self.events: list[tuple[Any, ...]] = []
         self.evicts_left = self.visits_left = 0
+        self.named = 0  # evicted keys that entries have named
         self.fitted = False  # whether the present write evicted, and so made its revision
 
     def bytes(self) -> int:
         return sum(size(key, held) for key, held in self.keys.items())
+
+    def used(self) -> Size:
+        return Size(self.bytes(), len(self.keys))
+
+    def room(self) -> Size:
+        """How much may be added. Negative: so much must go."""
+        keys_max = self.policy.slice.keys if self.policy.limit.keys else 2**63
+        return Size(self.policy.budget_bytes - self.bytes(), keys_max - len(self.keys))
 
     def event(self, kind: str, key: bytes) -> None:
         held = self.keys.get(key)
@@ -90,7 +100,7 @@ class Model:
         self.evicts_left, self.visits_left = limits.EVICT_KEYS_MAX, limits.EVICT_VISITS_MAX
         self.sessions = {name: s for name, s in self.sessions.items() if s["until"] >= self.stamp}
         if opened.kind == commands.BATCH:
-            return [self.run(run) for run in opened.runs]
+            return self.batch(opened.runs, opened.victims or commands.Victims([], [], is_all=False))
         if opened.kind == commands.EXPIRE:
             due = sorted((held.deadline, key) for key, held in self.keys.items() if self.late(key))
             self.drop("EXPIRED", [key for _, key in due[: opened.keys_max]])
@@ -101,14 +111,31 @@ class Model:
         elif opened.kind == commands.SET_POLICY:
             assert opened.policy
             self.policy = opened.policy
-        elif self.policy.eviction is Eviction.CLOCK:
+        elif opened.kind == commands.EVICT and self.policy.eviction is Eviction.CLOCK:
             self.evicts_left = min(self.evicts_left, opened.keys_max)
-            self.evict(self.policy.budget_bytes, [])
+            self.evict(Size(), [])
         return []
 
-    def evict(self, target: int, spared: list[bytes]) -> None:
+    def batch(self, runs: Sequence[commands.Run], victims: commands.Victims) -> list[list[OpResult]]:
+        self.evict_named(victims.before)
+        if victims.is_all:
+            self.evicts_left = 0
+        results = [self.run(run) for run in runs]
+        self.evict_named(victims.after)
+        return results
+
+    def evict_named(self, keys: Sequence[bytes]) -> None:
+        if self.policy.eviction is Eviction.CLOCK:
+            gone = [key for key in dict.fromkeys(keys) if key in self.keys]
+            self.drop("EVICTED", gone)
+            self.named += len(gone)
+
+    def fits(self, growth: Size) -> bool:
+        return all(more <= room for more, room in zip(growth, self.room(), strict=True))
+
+    def evict(self, growth: Size, spared: list[bytes]) -> None:
         gone = []
-        while self.bytes() > target and self.evicts_left and self.visits_left > 0:
+        while not self.fits(growth) and self.evicts_left and self.visits_left > 0:
             key = min((key for key in self.keys if key >= self.hand), default=None)
             if key is None:
                 if not self.hand:
@@ -212,18 +239,27 @@ class Model:
         """Evicts until the write fits, in the revision that the write will have."""
         self.fitted = False
         total = sum(size(key, held) for key, held in after.items())
-        budget, present = self.policy.budget_bytes, self.bytes()
-        if total <= present or total <= budget:
+        growth = Size(total - self.bytes(), len(after) - len(self.keys))
+        lacking = [unit for unit in (KEYS, BYTES) if growth[unit] > max(0, self.room()[unit])]
+        if not lacking:
             return
-        if self.policy.eviction is Eviction.NOEVICT:
-            raise Refused(Reason.OUT_OF_SPACE)
-        if sum(size(key, after[key]) for key in changed if key in after) > budget:
-            raise Refused(Reason.OUT_OF_SPACE)
-        if present > budget + budget // limits.BUDGET_OVERSHOOT:
-            raise Refused(Reason.BUSY)
+        sizes = [size(key, after[key]) for key in changed if key in after]
+        for unit in lacking:
+            self.require_eviction(unit, Size(sum(sizes), len(sizes))[unit])
         revision = self.revision
-        self.evict(budget - (total - present), list(op.keys()))
+        self.evict(growth, list(op.keys()))
         self.fitted = self.revision > revision
+
+    def require_eviction(self, unit: int, written: int) -> None:
+        """Refuses a write that lacks room in this unit, unless eviction may make it."""
+        policy = self.policy
+        most, overshoot = policy.slice[unit], limits.SLICE_OVERSHOOT
+        if unit == BYTES and (not policy.limit.bytes or policy.budget_bytes < most):
+            most, overshoot = policy.budget_bytes, limits.BUDGET_OVERSHOOT
+        if policy.eviction is Eviction.NOEVICT or written > most:
+            raise Refused(Reason.OUT_OF_SPACE)
+        if self.used()[unit] > most + most // overshoot:
+            raise Refused(Reason.BUSY)
 
     def holds(self, compare: Compare) -> bool:
         held = self.keys.get(compare.key)

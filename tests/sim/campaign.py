@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.sim.crash_points import crash_points
+from tests.sim.evictions import EVICTIONS_SEEN
 from tests.sim.plan import PROFILES, SPREAD, make_plan
 from tests.sim.reshape_schedule import schedule_of
 from tests.sim.violation import Violation
@@ -172,14 +173,15 @@ def problems(total: Result, profile: str | None) -> list[str]:
     if total.void:
         found.append(f"{len(total.void)} schedules in which too little happened: {total.void[:10]}")
     profiles = [PROFILES[profile]] if profile else [PROFILES[name] for name in SPREAD]
-    kinds = {kind for each in profiles for kind in (*each.faults, *each.reshapes)}
+    kinds = {kind for each in profiles for kind in (*each.faults, *each.reshapes, *each.settings)}
     never = sorted(kind for kind in kinds if not total.faults[kind])
     if never:
         found.append(f"faults that never took effect:  {', '.join(never)}")
-    if any(each.reshapes for each in profiles):
-        never = [what for what in RESHAPES_SEEN if not total.counts[what]]
+    for each in profiles:
+        expected = EVICTIONS_SEEN if each.settings else RESHAPES_SEEN if each.reshapes else ()
+        never = [what for what in expected if not total.counts[what]]
         if never:
-            found.append(f"reshapes that never happened: {', '.join(never)}")
+            found.append(f"events that never happened: {', '.join(never)}")
     return found
 
 

@@ -18,6 +18,7 @@ from holdfast.shardmap import Replica, ShardMap
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
+from holdfast_node.namespace_limits import Limits
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
@@ -247,6 +248,8 @@ class CoreCluster(ShardCluster):
         replicas: int = 3,
         cuts: tuple[bytes, ...] = (),
         together: bool = False,
+        eviction_policy: str = "",
+        level: int = 0,
         **limits: Any,
     ) -> None:
         """Creates and starts the nodes.
@@ -255,9 +258,21 @@ class CoreCluster(ShardCluster):
             replicas: of each shard.
             cuts: the boundaries of the first shards.
             together: the first shards are on the same nodes. Otherwise each starts one node further.
+            eviction_policy: the name of the namespace's policy; '': CLOCK.
+            level: the feature level that the cluster starts with.
             policy, limits: see ShardCluster.
         """
-        self.beginning = beginning(nodes, replicas, cuts, policy, together=together)
+        space = Namespace(
+            NAMESPACE,
+            policy.budget_bytes,
+            policy.eviction,
+            replicas=replicas,
+            limits=Limits(*policy.limit),
+            eviction_policy=eviction_policy,
+        )
+        self.beginning = beginning(nodes, space, cuts, level, together=together)
+        self.check_entry: Callable[[LineageBook], None] = lambda _: None
+        """Called with the book of a shard after each apply. It may raise Violation."""
         self.listeners: list[Callable[[str, int], None]] = []
         """Called with each step of a plan: the name of the step and the id of the plan."""
         self.copies_begun = 0
@@ -301,7 +316,8 @@ class CoreCluster(ShardCluster):
     def applied(self, group: int) -> None:
         """A replica has applied an entry of a shard, and the book contains it."""
         self.run_check(self.oracle.check_new_replicas)
-        sealed = self.oracle.shard_books[group].sealed
+        self.run_check(lambda: self.check_entry(self.book(group)))
+        sealed = self.book(group).sealed
         if sealed is not None and self._sealed.get(group) != sealed.plan:
             self._sealed[group] = sealed.plan
             self.happened("sealed" if sealed.decides else "half-sealed", sealed.plan)
@@ -383,7 +399,7 @@ def node_at(address: str) -> int:
 
 
 def beginning(
-    nodes: int, replicas_each: int, cuts: tuple[bytes, ...], policy: Policy, *, together: bool = False
+    nodes: int, space: Namespace, cuts: tuple[bytes, ...], level: int, *, together: bool = False
 ) -> InitialCluster:
     """A cluster with one namespace, as its configuration would define it."""
     numbers = range(1, nodes + 1)
@@ -392,18 +408,20 @@ def beginning(
     bounds = (b"", *cuts, b"")
     for group, (start, end) in enumerate(itertools.pairwise(bounds), PLACEMENT_GROUP + 1):
         turn = 0 if together else group - PLACEMENT_GROUP - 1
-        members = tuple((turn + i) % nodes + 1 for i in range(replicas_each))
+        members = tuple((turn + i) % nodes + 1 for i in range(space.replicas))
         replicas = tuple(Replica(number, address_of(number)) for number in members)
         entries.append(MapEntry(NAMESPACE, KeyRange(start, end), group, 1, replicas, 0))
         rows.append(ShardRow(group, NAMESPACE, start, end, members, 1))
-    spaces = (NamespaceMetadata(NAMESPACE, policy.budget_bytes, int(policy.eviction), False),)
+    settings = NamespaceMetadata(NAMESPACE, space.budget_bytes, int(space.eviction), False)
+    spaces = (settings._replace(limits=space.limits, eviction_policy=space.eviction_policy),)
     news = tuple(NodeMetadata(number, address_of(number), "", "") for number in numbers)
     placement = tuple(number for number in numbers if number in PLACEMENT_NODES)
     first = Bootstrap(
         tuple(Node(number, address_of(number)) for number in numbers),
-        (Namespace(NAMESPACE, policy.budget_bytes, policy.eviction, replicas=replicas_each),),
+        (space,),
         tuple(rows),
         placement,
+        level=level,
     )
     return InitialCluster(
         ClusterMetadata(ShardMap(1, entries), news, placement, spaces, PLACEMENT_GROUP), first

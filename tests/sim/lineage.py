@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.policy import UNITS, Policy
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.cache.state import State
@@ -141,6 +141,7 @@ class LineageBook(GroupBook):
         self.parents: tuple[LineageBook, ...] = ()
         self.created: Contents | None = None
         self.first_print: tuple[int, ...] = ()
+        self.first_policy: Policy | None = None
 
     @property
     def sealed(self) -> Sealed | None:
@@ -193,6 +194,27 @@ class LineageBook(GroupBook):
         if self._digests.setdefault(self.base[0], digest) != digest:
             raise Violation(rule.HANDED_OVER, f"{where}: the first digest differs from the other replicas")
 
+    def take_policy(self, where: str, policy: Policy, siblings: Iterable[LineageBook]) -> None:
+        """Checks the policy that a replica starts with. The model continues with that of the first."""
+        if self.first_policy is not None:
+            return  # the digest covers it
+        self.first_policy = self.model.policy = policy
+        sources = [parent.model for parent in self.parents]
+        before = [source.policy for source in sources]
+        why = f"{where}: it starts with {policy}, but its sources ended with {before}"
+        if policy.eviction not in [each.eviction for each in before]:
+            raise Violation(rule.HANDED_OVER, why)
+        for unit in UNITS:
+            if not policy.limit[unit] or any(each.limit[unit] != policy.limit[unit] for each in before):
+                continue
+            given = min(sum(each.slice[unit] for each in before), policy.limit[unit])
+            taken = sum(book.first_policy.slice[unit] for book in siblings if book.first_policy)
+            had_room = sum(source.used()[unit] for source in sources) <= given
+            if taken > given or (len(sources) > 1 and taken < given):
+                raise Violation(rule.SLICES, f"{why}; the targets have {taken} of {given}")
+            if had_room and self.model.used()[unit] > policy.slice[unit]:
+                raise Violation(rule.SLICES, f"{why}; it has no room for its {self.model.used()}")
+
     def applied(  # type: ignore[override]
         self, node: int, index: int, term: int, data: bytes, results: Iterable[Sequence[object]],
         state: State, now: float,
@@ -206,13 +228,13 @@ class LineageBook(GroupBook):
         if index < self.model_index:
             return
         ours, theirs = (
-            (self.model.sealed, self.model.max_aborted_plan),
-            (state.sealed, state.max_aborted_plan),
+            (self.model.sealed, self.model.max_aborted_plan, self.model.policy),
+            (state.sealed, state.max_aborted_plan, state.policy),
         )
         if ours != theirs:
             raise Violation(
                 rule.SAME_STATE,
-                f"node {node}, group {self.group}, index {index}: (sealed, floor) {theirs},"
+                f"node {node}, group {self.group}, index {index}: (sealed, floor, policy) {theirs},"
                 f" the model has {ours}",
             )
 

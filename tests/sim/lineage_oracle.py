@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
+from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE
 from holdfast_node.placement.plan import Phase, Plan
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
 Point = tuple[int, int]
 """A group that serves or served a key, and an index in its log."""
-_Birth = tuple[str, MapEntry, Contents, tuple[int, ...], str]
+_Birth = tuple[str, MapEntry, Contents, tuple[int, ...], str, Policy]
 
 
 class LineageOracle(Oracle):
@@ -96,20 +97,23 @@ class LineageOracle(Oracle):
     def created(self, node: int, entry: MapEntry, state: State) -> None:
         """A replica starts with the state of other groups. It is checked when their logs are in the books."""
         where = f"node {node}, group {entry.group}, at its start"
-        self._new_replicas.append((where, entry, contents_of(state), _print(state), state.digest()))
+        birth = (where, entry, contents_of(state), _print(state), state.digest(), state.policy)
+        self._new_replicas.append(birth)
 
     def check_new_replicas(self) -> None:
         """Checks the new replicas whose sources have a Seal in the books."""
         self.placement.check_new_replicas()
         waiting, self._new_replicas = self._new_replicas, []
         for first_state in waiting:
-            where, entry, contents, figures, digest = first_state
+            where, entry, contents, figures, digest, policy = first_state
             book = self.shard_books.get(entry.group) or self._begun(entry)
             if book is None:
                 self._new_replicas.append(first_state)
                 continue
             try:
                 book.check_start(where, contents, figures, digest)
+                siblings = [each for each in self.shard_books.values() if each.parents == book.parents]
+                book.take_policy(where, policy, siblings)
             except Violation as problem:
                 self.fail(problem)
 

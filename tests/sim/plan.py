@@ -71,6 +71,7 @@ class Profile(NamedTuple):
         reshapes: kinds of reshapes.ACTS, with weights. Empty: the shard map does not change.
         reshape_acts: minimal and maximal number of them.
         placement_moves: kinds of reshapes.ACTS, with weights. Every second seed has some of them, too.
+        settings: kinds of evictions.ACTS, with weights. Empty: the namespace keeps CLOCK and has no limits.
     """
 
     faults: dict[str, int]
@@ -86,6 +87,7 @@ class Profile(NamedTuple):
     reshapes: dict[str, int] = {}  # noqa: RUF012 - never changed
     reshape_acts: tuple[int, int] = (6, 10)
     placement_moves: dict[str, int] = {}  # noqa: RUF012 - never changed
+    settings: dict[str, int] = {}  # noqa: RUF012 - never changed
 
 
 OFTEN = LogLimits(snapshot_after_bytes=700, trailing_bytes=0)
@@ -170,6 +172,18 @@ PROFILES["reshape"] = Profile(
     reshape_acts=(8, 12),
     placement_moves={"move-placement": 3, "cancel-placement": 1},
 )  # fmt: skip
+PROFILES["eviction"] = Profile(
+    {"kill": 2, "power": 2, "isolate": 3, "stall": 1, "pause": 1, "slow-disk": 4, "transfer": 5,
+     "snapshot": 3},
+    Workload(think_seconds=0.04, reads=0.35, ttls=0.05, patience_seconds=(0.8, 2.0, 4.0)),
+    seconds=3.0,
+    groups=(1, 2),
+    log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
+    wal=WalOptions(segment_bytes=48 << 10, segments_max=3),
+    reshapes={"split": 4, "merge": 4, "move": 1},
+    reshape_acts=(3, 6),
+    settings={"evict-by": 5, "noevict": 2, "budget": 1, "limit": 2},
+)  # fmt: skip
 PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
     {"isolate": 4, "stall": 4, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
     Workload(think_seconds=0.15, levels=(1, 1, 3, 1), ttls=0.05),
@@ -229,6 +243,8 @@ def make_plan(seed: int, profile: str | None = None, replicas: int | None = None
         acts += [act(what.reshapes) for _ in range(rng.randint(*what.reshape_acts))]
     if what.placement_moves and seed % 2:
         acts += [act(what.placement_moves) for _ in range(rng.randint(1, 4))]
+    if what.settings:
+        acts += [act(what.settings) for _ in range(rng.randint(2, 5))]
     shape = random.Random(f"{seed}/shape")
     groups, pieces = shape.choice(what.groups), shape.randrange(3)
     return Plan(

@@ -1,6 +1,7 @@
 """Runs a plan of the profile `reshape`: whole nodes whose shards split, merge and move.
 
-In half of the runs the placement group moves, too.
+In half of the runs the placement group moves, too. The profile `eviction` also changes the settings of the
+namespace: see evictions.py.
 """
 
 from __future__ import annotations
@@ -8,8 +9,11 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from typing import Any
+from unittest.mock import patch
 
 from holdfast_node.cache.policy import Policy
+from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Planning
 from holdfast_node.placement.cluster import Policy as Planned
@@ -17,15 +21,18 @@ from holdfast_node.placement.commands import SetPlanning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
 
+from tests.sim import evictions
+from tests.sim import violation as rule
 from tests.sim.clients import Client
 from tests.sim.cluster import SimNode
-from tests.sim.core_cluster import CoreCluster, CoreNode
+from tests.sim.core_cluster import NAMESPACE, CoreCluster, CoreNode
 from tests.sim.faults import FAULTS, Fault
 from tests.sim.lineage import LineageBook
 from tests.sim.plan import PROFILES, Act, Plan, Profile
 from tests.sim.reshapes import ACTS
 from tests.sim.roaming import Roamer
-from tests.sim.schedule import PIECES, Report, Schedule
+from tests.sim.schedule import PATIENCE, PIECES, Report, Schedule
+from tests.sim.violation import Violation
 
 NODES = {1: 3, 3: 4, 5: 5}
 """Number of nodes by the plan's `replicas`. There must be a node to move to."""
@@ -44,19 +51,22 @@ class ReshapeSchedule(Schedule):
 
     def run(self) -> Report:
         """Raises Violation."""
-        known = namespaces._BOUNDS["budget_bytes"]
-        namespaces._BOUNDS["budget_bytes"] = (1, known[1])  # a budget that a few keys can exceed
-        try:
+        with (  # budgets and limits that a few keys can exceed
+            patch.dict(namespaces._BOUNDS, budget_bytes=(1, namespaces._BOUNDS["budget_bytes"][1])),
+            patch.object(namespaces, "LIMITS_MIN", namespaces.LIMITS_MIN._replace(bytes=1)),
+        ):
             return super().run()
-        finally:
-            namespaces._BOUNDS["budget_bytes"] = known
+
+    def _settings(self, rng: random.Random) -> dict[str, Any]:
+        """The arguments of CoreCluster for the namespace."""
+        return {"policy": rng.choice((Policy(), Policy(budget_bytes=1500)))}
 
     def _make_cluster(self, profile: Profile) -> CoreCluster:
         rng, plan = random.Random(f"{self.plan.seed}/cluster"), self.plan
         self._slow_copies = rng.random() < 0.3
         return CoreCluster(
             plan.seed,
-            policy=rng.choice((Policy(), Policy(budget_bytes=1500))),
+            **self._settings(rng),
             nodes=NODES[plan.replicas],
             replicas=min(plan.replicas, 3),
             cuts=(rng.choice((b"k03", b"k06", b"n0")),) if plan.groups > 1 else (),
@@ -190,6 +200,42 @@ class ReshapeSchedule(Schedule):
         return report
 
 
+class EvictionSchedule(ReshapeSchedule):
+    """Reshapes of a full namespace whose policy, budget and limits change."""
+
+    def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, trace)
+        self.rules = evictions.Rules(self.cluster)
+        self.cluster.check_entry = self.rules.check
+
+    def _settings(self, rng: random.Random) -> dict[str, Any]:
+        name = evictions.NAMES[self.plan.seed % len(evictions.NAMES)]
+        return {"policy": evictions.first_policy(rng), "eviction_policy": name, "level": EVICTION_LEVEL}
+
+    def _fault(self, kind: str) -> Fault:
+        return evictions.ACTS.get(kind) or super()._fault(kind)
+
+    def _excess(self) -> str:
+        state = self._state()
+        return evictions.excess(state.namespaces[NAMESPACE], map(self.cluster.book, state.shards))
+
+    def _compare(self) -> None:
+        within = self.cluster.world.now + PATIENCE
+        while problem := self._unsettled() or self._excess():
+            if self.cluster.world.now > within:
+                raise Violation(rule.WITHIN_BUDGET, f"{PATIENCE} s after the last write: {problem}")
+            self._run_for(0.05)
+        super()._compare()
+
+    def _report(self) -> Report:
+        report = super()._report()
+        report.counts.update(self.rules.counts)
+        return report
+
+
 def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Schedule:
     """Creates the schedule for a plan's profile."""
-    return (ReshapeSchedule if PROFILES[plan.profile].reshapes else Schedule)(plan, trace)
+    profile = PROFILES[plan.profile]
+    if profile.settings:
+        return EvictionSchedule(plan, trace)
+    return (ReshapeSchedule if profile.reshapes else Schedule)(plan, trace)

@@ -51,6 +51,12 @@ SOURCES_KEPT = "sources stay until all targets are ready"
 PLACEMENT_FOLLOWS = "placement follows the logs"
 # Only the latest placement group, which is not sealed, decides.
 ONE_PLACEMENT = "one placement group decides"
+# Once a shard has learned that its namespace never evicts, none of its keys is evicted, in any later group.
+KEYS_KEPT = "a namespace that never evicts loses no key"
+# A split divides a slice, a merge adds slices up, and no order lets their sum pass the limit.
+SLICES = "slices add up to at most the limit"
+# Without faults, every shard gets the settings of its namespace, and evicts until it is within them.
+WITHIN_BUDGET = "shards come within their budgets"
 SPIN = "no loop spins"
 CONVERGENCE = "all replicas converge"
 LIVENESS = "writes succeed after healing"

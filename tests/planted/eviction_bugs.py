@@ -1,0 +1,120 @@
+"""Planted bugs of eviction by a leader's policy, and of the slices of a namespace's limits."""
+
+from __future__ import annotations
+
+from tests.planted.planting import Bug, Edit
+
+_DETERMINISM = "docs/design/state-machine.md#entries-and-determinism"
+_LIMITS = "docs/operations/tenants.md"
+
+EVICTION_BUGS = (
+    Bug(
+        "follower-chooses-victims",
+        "A replica that did not propose an entry evicts as many keys as it names, but those that it takes"
+        " for the least recently used.",
+        _DETERMINISM,
+        "The leader's policy names other keys than the oldest.",
+        (
+            Edit(
+                "holdfast_node.cache.state",
+                "            victims = opened.victims\n",
+                "            victims = opened.victims\n"
+                "            if victims is not None and decoded is None and opened.runs:\n"
+                "                items = sorted(self.scan().items, key=lambda item: item.revision)\n"
+                "                oldest = [item.key for item in items[: len(victims.before)]]\n"
+                "                victims = victims._replace(before=oldest)\n",
+            ),
+        ),
+    ),
+    Bug(
+        "victims-on-leader-only",
+        "Only the replica that has proposed an entry with writes evicts its victims.",
+        _DETERMINISM,
+        "A write to a full shard with another policy than CLOCK.",
+        (
+            Edit(
+                "holdfast_node.cache.state",
+                "            victims = opened.victims\n",
+                "            victims = None if decoded is None and opened.runs else opened.victims\n",
+            ),
+        ),
+    ),
+    Bug(
+        "victims-after-noevict",
+        "The victims that an entry names are evicted even if the shard no longer evicts.",
+        _DETERMINISM,
+        "A leader names victims between proposing and applying the switch to noevict.",
+        (
+            Edit(
+                "holdfast_node.cache.keyspace.eviction",
+                "    if not space.policy.eviction.evicts:  # the policy has changed since they were chosen\n",
+                "    if False:\n",
+            ),
+        ),
+    ),
+    Bug(
+        "backstop-skipped",
+        "From the feature level of the leaders' policies on, a write that has no room evicts nothing.",
+        _DETERMINISM,
+        "A write to a full shard whose entry names no victims.",
+        (
+            Edit(
+                "holdfast_node.cache.keyspace.eviction",
+                "        _turn_hand(space, growth, space.revision + 1, spared)\n",
+                "        space.level >= 4 or _turn_hand(space, growth, space.revision + 1, spared)\n",
+            ),
+        ),
+    ),
+    Bug(
+        "slice-not-cut",
+        "Both targets of a split get the whole slice of their source.",
+        _LIMITS,
+        "A split in a namespace with a limit.",
+        (
+            Edit(
+                "holdfast_node.cache.handover",
+                "    return part\n",
+                "    part.policy = space.policy\n    return part\n",
+            ),
+        ),
+    ),
+    Bug(
+        "slices-not-joined",
+        "The target of a merge gets only the slice of its first source.",
+        _LIMITS,
+        "A merge in a namespace with a limit.",
+        (
+            Edit(
+                "holdfast_node.cache.handover",
+                "    whole.hand = spaces[0].hand\n",
+                "    whole.hand, whole.policy = spaces[0].hand, spaces[0].policy\n",
+            ),
+        ),
+    ),
+    Bug(
+        "snapshot-without-limits",
+        "A state that is restored from a snapshot has its budget, but no limits and no slice.",
+        _DETERMINISM,
+        "A replica of a namespace with a limit starts from a snapshot, or receives one.",
+        (
+            Edit(
+                "holdfast_node.cache.encoding.snapshot",
+                "        space.policy = policy_of(head.policy)\n",
+                "        space.policy = Policy(*policy_of(head.policy)[:4])\n",
+            ),
+        ),
+    ),
+    Bug(
+        "limit-for-each-shard",
+        "A slice that a shard gets is rounded up to the whole limit of its namespace.",
+        _LIMITS,
+        "Writes to several shards of a namespace with a limit.",
+        (
+            Edit(
+                "holdfast_node.cache.policy",
+                "        granted = Size(*map(min, sizes, self.limit))\n",
+                "        granted = Size(*(most if size else 0 for size, most in zip(sizes, self.limit)))\n",
+            ),
+        ),
+    ),
+)
