@@ -122,8 +122,13 @@ def lead_all(placement: Placement, node: NodeProcess) -> None:
     """Makes the node the leader of every shard of which it has a replica."""
     for shard in placement.shards():
         if node.number in [replica.node for replica in shard.replicas]:
-            request = pb.TransferLeaderRequest(group=shard.group, to_node=node.number)
-            eventually(lambda request=request: _transferred(placement, request), f"node {node.number} leads")
+            lead(placement, node, shard.group)
+
+
+def lead(placement: Placement, node: NodeProcess, group: int) -> None:
+    """Makes the node the leader of a group."""
+    request = pb.TransferLeaderRequest(group=group, to_node=node.number)
+    eventually(lambda: _transferred(placement, request), f"node {node.number} leads")
 
 
 def _transferred(placement: Placement, request: pb.TransferLeaderRequest) -> bool:
