@@ -130,6 +130,11 @@ def root() -> None:
     "--unary", is_flag=True, help="Clients use generated stubs instead of the SDK. Ignores --p99-ms."
 )
 @click.option(
+    "--max-mib",
+    type=click.IntRange(1),
+    help="Run under the default eviction policy and this limit on bytes. An evicted key counts as lost.",
+)
+@click.option(
     "--hosts",
     type=click.Choice(host_network.ADDRESSING),
     is_flag=False,
@@ -183,6 +188,8 @@ def _check_needs(options: RunOptions) -> None:
     ):
         if not is_met and (unfit := names.intersection(options.nemeses)):
             raise click.UsageError(f"{min(unfit)} needs {need}")
+    if options.release and options.max_mib:
+        raise click.UsageError("--max-mib needs today's feature level: leave out --release")
     if options.release and not releases.exists(options.release):
         raise click.UsageError(f"this checkout does not have the commit {options.release}")
     if options.hosts and (obstacle := host_network.obstacle()):
@@ -341,7 +348,7 @@ def command_of(options: RunOptions) -> str:
     for name in ("nemeses", "program", "seconds", "command"):
         del shown[name]
     for name, value in shown.items():
-        if value is not False and value != "":
+        if value is not False and value not in ("", None):
             words.append(f"--{name.replace('_', '-')}" + ("" if value is True else f" {value}"))
     return " ".join(words)
 

@@ -90,6 +90,7 @@ class RunOptions(NamedTuple):
         no_errors: a failed call makes the run INVALID.
         unary: the clients make unary calls through any node. A stub waits for a paused node until its
             deadline, so p99_ms is not demanded.
+        max_mib: the namespace gets the default policy and this limit on its bytes; None: CLOCK, no limit.
     """
 
     workload: str = "register"
@@ -114,6 +115,7 @@ class RunOptions(NamedTuple):
     deadline: float = TIMEOUT_S
     no_errors: bool = False
     unary: bool = False
+    max_mib: int | None = None
 
 
 class Outcome(NamedTuple):
@@ -198,6 +200,8 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
     async with cluster:
         await cluster.start(init=True)
         await cluster.admin.pause_planner()
+        if options.max_mib:
+            await cluster.admin.limit_bytes(options.max_mib << 20)
         if options.workload == "fleet":
             await cluster.admin.stop_eviction()
         say(f"{options.nodes} nodes are ready; {len(plan)} faults in {options.seconds:g} s")

@@ -185,6 +185,11 @@ class Admin:
         """Stops the planner, so that only requested changes happen."""
         await self.call_until_answered("SetPlanning", pb.SetPlanningRequest(pause=POLICIES))
 
+    async def limit_bytes(self, most: int) -> None:
+        """Gives the default namespace a limit, and the default eviction policy."""
+        request = pb.SetNamespaceRequest(name="default", eviction_policy="default", limits={"bytes": most})
+        await self.call_until_answered("SetNamespace", request)
+
     async def stop_eviction(self) -> None:
         """Of the default namespace, so that it may hold device documents."""
         request = pb.SetNamespaceRequest(name="default", eviction=pb.Namespace.EVICTION_NOEVICT)
