@@ -9,7 +9,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run, UnknownEntryError
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -100,7 +100,9 @@ POLICIES = st.builds(
     st.sampled_from([Eviction.CLOCK, Eviction.CLOCK, Eviction.NOEVICT]),
     st.just(1_000_000),
     st.just(10**9),
-)
+    limit=st.sampled_from([Size(), Size(), Size(bytes=1000), Size(keys=5), Size(1000, 5)]),
+    slice=st.sampled_from([Size(300, 2), Size(1000, 5)]),
+).map(lambda policy: policy.with_slice(policy.slice, policy.budget_bytes))
 
 
 @st.composite
