@@ -33,6 +33,7 @@ FEATURES: Final = {
         "the placement group has five replicas if there are five nodes",
         "limits for namespaces",
         "eviction policies other than clock",
+        "a merge during a switch to noevict keeps all keys",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""

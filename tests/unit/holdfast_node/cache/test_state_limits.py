@@ -73,6 +73,17 @@ def test_a_split_divides_the_slice_and_a_merge_adds_it_up(limit):
     assert holding(0, limit, limit).digest() != holding(0, limit, Size()).digest()
 
 
+@pytest.mark.parametrize(("level", "eviction"), [(3, Eviction.CLOCK), (4, Eviction.NOEVICT)])
+def test_a_merge_does_not_evict_if_one_source_has_stopped(level, eviction):
+    """The other may be sealed before it learns of the switch. Older releases take the first policy."""
+    sources = [State(Policy()), State(Policy(eviction=Eviction.NOEVICT))]
+    for source in sources:
+        source.apply(commands.encode_level(STAMP, level))
+        source.apply(commands.encode_seal(STAMP, Seal(1, False, (Target(12, b"", b"", (1,)),), ())))
+
+    assert State.joined(sources, [10, 11], sources[0].policy).policy.eviction is eviction
+
+
 @pytest.mark.parametrize("limit", LIMITS)
 def test_restored_keys_bring_their_room(limit):
     """Otherwise the leader would evict them before it has a slice."""
