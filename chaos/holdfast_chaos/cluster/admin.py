@@ -187,7 +187,8 @@ class Admin:
 
     async def limit_bytes(self, most: int) -> None:
         """Gives the default namespace a limit, and the default eviction policy."""
-        request = pb.SetNamespaceRequest(name="default", eviction_policy="default", limits={"bytes": most})
+        request = pb.SetNamespaceRequest(name="default", eviction_policy="default")
+        request.limits.bytes = most
         await self.call_until_answered("SetNamespace", request)
 
     async def stop_eviction(self) -> None:
