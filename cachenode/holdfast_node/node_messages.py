@@ -69,7 +69,7 @@ class SliceReport(NamedTuple):
     leads: bool = False
     wanted: int = 0
     needed: int = 0
-    order: int = 0
+    ticket: int = 0
 
 
 class CopyReport(NamedTuple):
@@ -220,7 +220,7 @@ class SliceOrder(NamedTuple):
 
     group: int
     unit: int
-    id: int
+    ticket: int
     granted: int
     evicts: bool = False
     is_full: bool = False

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 
-from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.policy import NO_SIZE, Policy, Size
 from holdfast_node.cache.results import OpResult
 
 RETRY_AFTER_MS = 5000
@@ -27,25 +27,24 @@ class MemoryBound(NamedTuple):
     is_paused: bool = False
     why: str = ""
 
-    def applied_to(self, policy: Policy) -> Policy:
-        """The policy within these bounds."""
-        return policy._replace(
-            budget_bytes=min(policy.budget_bytes, self.budget_bytes or policy.budget_bytes),
-            history_bytes=min(policy.history_bytes, self.history_bytes or policy.history_bytes),
-        )
-
     def refusal(self) -> HoldfastError:
         """For writes that do not fit the bounded budget."""
         return error(Reason.OUT_OF_SPACE, self.why, retry_after_ms=RETRY_AFTER_MS)
 
-    def explained(self, result: OpResult) -> OpResult:
-        """The result with the true cause of a refusal: the state knows only its budget."""
-        if result.error == Reason.OUT_OF_SPACE and not result.field:  # a field names a limit of the namespace
-            return result._replace(message=self.why, retry_after_ms=RETRY_AFTER_MS)
-        if result.many is not None and result.many.errors:
-            errors = tuple(map(self.explained, result.many.errors))
-            return result._replace(many=result.many._replace(errors=errors))
-        return result
+    def explained(self, refusal: OpResult) -> OpResult:
+        """The refusal with its true cause: the state knows only its budget."""
+        if refusal.error == Reason.OUT_OF_SPACE and not refusal.field:  # a field names a namespace's limit
+            return refusal._replace(message=self.why, retry_after_ms=RETRY_AFTER_MS)
+        return refusal
 
 
 UNBOUNDED = MemoryBound()
+
+
+def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:
+    """What a shard's state should have: its namespace's policy, within the bound and with this slice."""
+    if bound.budget_bytes and bound.budget_bytes < policy.budget_bytes:
+        policy = policy._replace(budget_bytes=bound.budget_bytes)
+    if bound.history_bytes and bound.history_bytes < policy.history_bytes:
+        policy = policy._replace(history_bytes=bound.history_bytes)
+    return policy if policy.limit == NO_SIZE else policy.with_slice(sizes, policy.budget_bytes)

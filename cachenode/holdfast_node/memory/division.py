@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from holdfast_node.limits import KEPT_SHARE, MIB, NODE_MEMORY_BYTES_MIN
+from holdfast_node.placement.policies.shares import divide
 
 PROGRAM_BYTES: Final = 96 * MIB
 """The interpreter, the libraries and the stacks of threads."""
@@ -99,13 +100,8 @@ def cache_bytes_max(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
 
 def fair_bound(total: int, sizes: Sequence[int]) -> int:
     """The bound for each size with which they add up to `total`, if the largest ones grow or shrink to it."""
-    waiting = len(sizes)
-    for size in sorted(sizes)[:-1]:
-        if size * waiting > total:
-            break
-        total -= size
-        waiting -= 1
-    return max(1, total // max(1, waiting))
+    demands = [*sorted(sizes)[:-1], total]
+    return max(1, *divide(total, dict(enumerate(demands))).values())
 
 
 def long_logs(budget_bytes: int, logs: Mapping[int, int]) -> tuple[list[int], list[int]]:

@@ -39,6 +39,7 @@ from holdfast_node.cache.encoding.commands import (
     encode_policy,
     encode_touch,
 )
+from holdfast_node.cache.memory_bound import wanted_policy
 from holdfast_node.cache.op import GET, Op
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult
@@ -95,6 +96,7 @@ class LeaderTasks:
         self._turn_at = _NEVER  # the requested turn
         self._planned_ms: float = _NEVER  # the deadline for which it was requested
         self._in_flight: dict[str, object] = {}
+        self._policy_holds = 0
         if policy is not None:
             shard.slices.want_limit(policy.limit)
 
@@ -110,6 +112,23 @@ class LeaderTasks:
             if policy is not None:
                 self._shard.slices.want_limit(policy.limit)
             self._request_turn_at(self._clock.monotonic())
+
+    def wanted_policy(self) -> Policy:
+        """The policy that the state should have now."""
+        shard = self._shard
+        policy = self._policy or shard.state.policy
+        return wanted_policy(policy, shard.memory_bound, shard.slices.sizes())
+
+    def holding_policy(self, done: ProposalDone) -> ProposalDone:
+        """Proposes no policy until the result is called: it would undo the slice that a restore grows."""
+        self._policy_holds += 1
+
+        def release(outcome: Applied | RaftError) -> None:
+            self._policy_holds -= 1
+            self._shard.request_turn()
+            done(outcome)
+
+        return release
 
     def next_stamp_ms(self) -> int:
         """The stamp for an entry that is proposed now."""
@@ -297,8 +316,9 @@ class LeaderTasks:
         state = self._shard.state
         self._keep_evictor(now)
         if now >= self._retry_at:
-            policy = self._policy and self._shard.slices.sliced(self._policy)
-            if policy is not None and policy != state.policy and state.sealed is None:
+            self._shard.slices.follow((self._policy or state.policy).limit)
+            policy = self.wanted_policy()
+            if policy != state.policy and state.sealed is None and not self._policy_holds:
                 self._propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
             level = self._shard.cluster_level
             if state.level < level and state.sealed is None:

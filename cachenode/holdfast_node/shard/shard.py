@@ -176,16 +176,17 @@ class Shard:
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed; see `__init__`."""
         self._policy = policy
-        if self.memory_bound != UNBOUNDED:
-            policy = self.memory_bound.applied_to(policy or self.state.policy)
         self._leader_tasks.want_policy(policy)
+
+    def has_wanted_policy(self) -> bool:
+        """Whether the state has the configured policy, with the present memory bound and slice."""
+        return self._policy is not None and self.state.policy == self._leader_tasks.wanted_policy()
 
     def want_memory_bound(self, bound: MemoryBound) -> None:
         """The memory of the shard's nodes allows this much."""
         if bound != self.memory_bound:
-            before, self.memory_bound = self.memory_bound, bound
-            self.want_policy(self._policy)
-            if before.is_paused:
+            self.memory_bound = bound
+            if self.is_leader:
                 self.request_turn()
 
     def drop_state(self) -> None:
@@ -327,6 +328,7 @@ class Shard:
             done(Busy("the new leader has not set the group's clock yet", RETRY_AFTER_MS))
             return
         entry = encode(self._leader_tasks.next_stamp_ms())
+        done = self._leader_tasks.holding_policy(done)
         self.group.propose(entry, None, deadline, done, notify_followers_now=True)
 
     # ---- StateMachine ------------------------------------------------------------
@@ -444,7 +446,7 @@ class Shard:
 
     def turn(self) -> None:
         self.hub.turn()
-        self._writes.turn(may_stamp=self._leader_tasks.turn() and not self.memory_bound.is_paused)
+        self._writes.turn(may_stamp=self._leader_tasks.turn())
 
     def close(self) -> None:
         why = stopped(self.group)

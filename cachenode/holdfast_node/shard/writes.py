@@ -10,7 +10,9 @@
 
 Invariants:
 - Every frame's `done` is called exactly once, by its deadline, with outcomes, *refused* or *unknown*.
-- Frames are proposed in the order in which they arrived, and so are the operations within a frame.
+- Frames are proposed in the order in which they arrived, and so are the operations within a frame. Only
+  while the queue is held, for a slice or for memory, frames of deletes and renewals go first. They never
+  pass a frame of their own session that names one of their keys.
 - A frame is *refused* only if no part of it was proposed. If it took several entries, each operation has its
   own outcome.
 - The queue is bounded in operations, bytes and waiting time; beyond that, writes are refused BUSY. A frame
@@ -36,18 +38,20 @@ from holdfast_raft.errors import RaftError
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_node.cache.op import DELETE, PUT_MANY, TXN, Op
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.results import OpResult, Successes
 from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
 from holdfast_node.shard.leader_tasks import LeaderTasks
+from holdfast_node.slices import passing
 
 logger = logging.getLogger(__name__)
 
 # Bounds of the queue: about one second of writes. Beyond them: BUSY.
 QUEUE_BYTES_MAX = 32 * limits.MIB
 QUEUE_OPERATIONS_MAX = 64 * 1024
+RESERVE = 1.125
 RETRY_AFTER_MS = 20
 RETRY_AFTER_MS_MAX = 1000
 # If the oldest outstanding entry has had no outcome for this many seconds, nothing more is proposed. Frames
@@ -84,8 +88,8 @@ class Write:
 
     __slots__ = (
         "_owner", "answered_below", "author", "began", "deadline", "done", "entries_under_way", "is_admitted",
-        "level", "op_bytes", "ops", "outcomes", "proposed", "session", "settled", "size", "waiting",
-        "weight",
+        "is_held", "level", "op_bytes", "ops", "outcomes", "proposed", "session", "settled", "size",
+        "waiting", "weight",
     )  # fmt: skip
 
     def __init__(
@@ -108,7 +112,8 @@ class Write:
         self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(map(Op.weight, ops))
         # The feature level that its entries need.
         self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
-        self.is_admitted = False  # by the shard's SliceHolder
+        self.is_admitted = False  # it waits for neither a slice nor memory
+        self.is_held = False  # it was found unable to pass a frame that does
         self.proposed = 0  # how many operations
         self.entries_under_way = 0  # entries that hold some of them and have no outcome yet
         self.outcomes: Outcomes | None = None  # collected only when the frame is more than one entry
@@ -187,6 +192,8 @@ class Writes:
             message = f"the shard has not reached feature level {write.level}: see `holdfast cluster upgrade`"
             early = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
+        elif self._queue and self._queue[0].is_held and self._has_reserve(write):
+            self._append(write)
         elif (
             self.queue_bytes + write.size > QUEUE_BYTES_MAX
             or self.queue_operations + len(ops) > QUEUE_OPERATIONS_MAX
@@ -203,13 +210,25 @@ class Writes:
             busy = error(Reason.BUSY, late, retry_after_ms=min(RETRY_AFTER_MS_MAX, int(1000 * waits)))
             self._settle(write, busy, group.applied_index)
         else:
-            self._queue.append(write)
-            self.queue_bytes += write.size
-            self.queue_operations += len(ops)
-            self._under_way.add(write)
-            if len(self._queue) == 1:
-                self._shard.request_turn()
+            self._append(write)
         return write
+
+    def _has_reserve(self, write: Write) -> bool:
+        """Deletes and renewals will not wait for a held queue, so they may exceed its bounds a little."""
+        return (
+            self.queue_bytes + write.size <= QUEUE_BYTES_MAX * RESERVE
+            and self.queue_operations + len(write.ops) <= QUEUE_OPERATIONS_MAX * RESERVE
+            and passing.is_upkeep(write.ops)
+        )
+
+    def _append(self, write: Write) -> None:
+        queue = self._queue
+        queue.append(write)
+        self.queue_bytes += write.size
+        self.queue_operations += len(write.ops)
+        self._under_way.add(write)
+        if len(queue) == 1 or queue[0].is_held:
+            self._shard.request_turn()
 
     def turn(self, *, may_stamp: bool) -> None:
         """Proposes the queued frames if this replica is the leader."""
@@ -233,6 +252,7 @@ class Writes:
         entry = _Entry([], [], [])
         size = weight = 0
         queue = self._queue
+        may_hold = self._shard.slices.units or self._shard.memory_bound.is_paused
         while queue:
             write = queue[0]
             if write.settled:
@@ -245,7 +265,9 @@ class Writes:
                     self._take_first()
                     self._settle(write, self._shard.memory_bound.refusal(), self._group.applied_index)
                     continue
-            if self._shard.slices.units and not self._has_room(write):
+            if may_hold and not self._admits(write):
+                if self._hold():
+                    continue
                 break
             size += write.size
             weight += write.weight
@@ -269,9 +291,30 @@ class Writes:
         is_bounded = self._shard.memory_bound.budget_bytes == state.policy.budget_bytes
         return is_bounded and not write.proposed and state.refuses_all(write.ops)
 
-    def _has_room(self, write: Write) -> bool:
-        """False: the frame waits for a larger slice of its namespace's limits, and the others behind it."""
-        if not (write.is_admitted or write.proposed):
+    def _hold(self) -> bool:
+        """The first frame must wait. Puts those that may pass it in front. True: there are some."""
+        queue, new = self._queue, []
+        while queue and not queue[-1].is_held:  # each frame is judged once
+            new.append(queue.pop())
+        first = []
+        for write in reversed(new):
+            before = (each.ops for each in queue if each.session == write.session and not each.settled)
+            if passing.is_upkeep(write.ops) and passing.is_independent(write.ops, before):
+                write.is_admitted = True
+                first.append(write)
+            else:
+                write.is_held = True
+                queue.append(write)
+        queue.extendleft(reversed(first))
+        return bool(first)
+
+    def _admits(self, write: Write) -> bool:
+        """False: the frame waits for memory, or for a larger slice of its namespace's limits."""
+        if write.is_admitted or write.proposed:
+            return True
+        if self._shard.memory_bound.is_paused:
+            return passing.is_upkeep(write.ops)
+        if self._shard.slices.units:
             release = self._shard.slices.admit(write.ops)
             if release is None:
                 return False
@@ -328,12 +371,12 @@ class Writes:
             return
         results: list[list[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         index = outcome.index
-        bound = self._shard.memory_bound
-        is_bounded = bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes
-        if is_bounded and self._shard.moved is None:  # a sealed shard has errors in the place of results
-            results = [[bound.explained(result) for result in run] for run in results]
-        if self._shard.slices.units:
-            results = [self._shard.slices.explained(run) for run in results]
+        shard = self._shard
+        # A sealed shard has errors in the place of results.
+        if (shard.slices.units or shard.memory_bound.why) and shard.moved is None:
+            results = [
+                run if isinstance(run, Successes) else list(map(self._explained, run)) for run in results
+            ]
         for part, answers in zip(parts, results, strict=True):
             write = part.write
             write.entries_under_way -= 1
@@ -341,6 +384,18 @@ class Writes:
                 self._settle(write, answers, index)  # type: ignore[arg-type]  # results are outcomes
             else:
                 self._collect(write, part, answers, index)
+
+    def _explained(self, result: OpResult) -> OpResult:
+        """The result with the true cause of a refusal, which lies outside the state."""
+        if result.many is not None and result.many.errors:
+            errors = tuple(map(self._explained, result.many.errors))
+            return result._replace(many=result.many._replace(errors=errors))
+        if not result.error:
+            return result
+        bound = self._shard.memory_bound
+        if bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes:
+            result = bound.explained(result)
+        return self._shard.slices.explained(result)
 
     def _failed(self, part: _Part, why: HoldfastError) -> None:
         write = part.write

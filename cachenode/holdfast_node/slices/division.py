@@ -3,6 +3,7 @@
 Invariants:
 - A slice grows only by room that no shard holds or was promised. So the sum stays within the limit.
 - While the namespace has room, and if it never evicts, no shard is told to go below its use.
+- A shard without a leader keeps its slice, but what it does not use of it makes no namespace full.
 - Slices change only when a shard asks, when they exceed the limit, or when much of it is unassigned: each
   change is an entry in a shard's log.
 """
@@ -60,37 +61,42 @@ class Grant(NamedTuple):
 def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int, Grant]:
     """The orders that are due, by group. evicts: the namespace does."""
     unassigned = limit - sum(claim.held for claim in claims.values())
-    led = {group: claim for group, claim in claims.items() if claim.leads}
-    limit = max(0, limit - sum(claim.held for claim in claims.values() if not claim.leads))
-    ready = [group for group, claim in led.items() if claim.promised is None]
-    if unassigned >= 0 and not any(claim.wanted for claim in led.values()):
+    ready = [group for group, claim in claims.items() if claim.leads and claim.promised is None]
+    if unassigned >= 0 and not any(claim.wanted for claim in claims.values()):
         parts = divide(unassigned, dict.fromkeys(ready, 0)) if unassigned * UNASSIGNED_MAX >= limit else {}
-        return {group: Grant(led[group].held + part) for group, part in parts.items() if part}
+        return {group: Grant(claims[group].held + part) for group, part in parts.items() if part}
 
-    least = _evicting_shares(limit, led) if evicts else _kept_shares(limit, led)
-    targets = _with_spare(limit, least)
-    lack = (
-        sum(max(c.expected, targets[g] if c.wanted else min(c.used, targets[g])) for g, c in led.items())
-        - limit
-    )
-    orders: dict[int, int] = {}
+    least = _evicting_shares(limit, claims) if evicts else _kept_shares(limit, claims)
+    led = {group: claim for group, claim in claims.items() if claim.leads}
+    reachable = limit - sum(claim.held for claim in claims.values() if not claim.leads)
+    targets = _with_spare(reachable, {group: least[group] for group in led})
+    kept = (max(c.expected, targets[g] if c.wanted else min(c.used, targets[g])) for g, c in led.items())
+    lack = sum(kept) - reachable
+    room = limit - sum(claim.used for claim in claims.values())
+
+    def grant(group: int, size: int) -> Grant:
+        claim = claims[group]
+        # Wishes are estimates, so those of other shards are no reason to refuse a write.
+        is_full = least[group] <= size < claim.demand and (evicts or claim.wanted > room)
+        return Grant(size, evicts and size < claim.used, is_full)
+
+    orders: dict[int, Grant] = {}
     for group in sorted(ready, key=lambda group: targets[group] - led[group].granted):
         surplus = led[group].granted - targets[group]
         if lack <= 0 or surplus <= 0:
             break
-        orders[group] = targets[group]
+        orders[group] = grant(group, targets[group])
         lack -= surplus
+    is_settled = not orders and len(ready) == len(led)  # no more room is about to be given up
     for group in ready:
         claim = led[group]
         if claim.wanted and group not in orders:
             more = max(0, min(targets[group] - claim.held, unassigned))
-            if claim.held + more >= least[group]:  # otherwise it waits until others have given up room
-                orders[group] = max(claim.granted, min(targets[group], claim.held + more))
+            order = grant(group, max(claim.granted, min(targets[group], claim.held + more)))
+            if order.is_full or order.granted >= claim.demand or (more and is_settled):
+                orders[group] = order
                 unassigned -= more
-    return {
-        group: Grant(size, evicts and size < led[group].used, size < led[group].demand)
-        for group, size in orders.items()
-    }
+    return orders
 
 
 def _kept_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
@@ -105,12 +111,17 @@ def _kept_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
 
 
 def _evicting_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
-    """First room for one value where a write waits, then fair shares for shards in use, then idle shards."""
+    """First room for one value, then fair shares for shards in use, then for idle shards.
+
+    Equal shares may be too small for any value. Shards in which a write waits get that room first.
+    """
     shares = dict.fromkeys(claims, 0)
-    for group, claim in claims.items():
-        if min(claim.needed, claim.demand) <= limit:
-            shares[group] = min(claim.needed, claim.demand)
-            limit -= shares[group]
+    value = max(claim.needed for claim in claims.values())
+    for group, claim in sorted(claims.items(), key=lambda item: not item[1].needed):
+        one = min(claim.needed, claim.demand) or (0 if claim.is_idle else min(value, claim.used))
+        if one <= limit:
+            shares[group] = one
+            limit -= one
     for is_idle in (False, True):
         demands = {
             group: claim.demand - shares[group]

@@ -4,6 +4,8 @@ Invariants:
 - Nothing here decides whether a write takes effect: the state does, by the slice in its policy. Waiting only
   spares callers a refusal, and keys an eviction, while the namespace has room.
 - Writes wait for an answer at most PATIENCE seconds, and then no more until an order arrives.
+- One order is followed at a time, and only if it has the ticket of the present reports. The ticket changes
+  when an order has taken effect, and with the leader. So an order that is late or repeated does nothing.
 - An order takes away no room that is in use, unless it says that keys are to be evicted.
 """
 
@@ -19,8 +21,8 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.op import Op
-from holdfast_node.cache.policy import LIMIT_FIELDS, NO_SIZE, UNITS, Policy, Size
-from holdfast_node.cache.results import OpResult, Successes
+from holdfast_node.cache.policy import LIMIT_FIELDS, NO_SIZE, UNITS, Size
+from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.state import State
 from holdfast_node.node_messages import SliceOrder, SliceReport
 from holdfast_node.raft_group import Driver, RaftGroup
@@ -57,14 +59,14 @@ class _Claim:
 
     Attributes:
         ordered: the slice of the last order, until the state has it and has evicted what it must.
+        followed: how many orders have taken effect.
         under_way: the growth of writes that are proposed and have no outcome yet.
         lacked: growth that had no room since the last order.
         waiting: the growth of the write that waits, with that under way.
     """
 
     ordered: int | None = None
-    order: int = 0
-    done_order: int = 0
+    followed: int = 0
     full_until: float = 0.0
     others: int = 0
     under_way: int = 0
@@ -97,30 +99,32 @@ class SliceHolder:
             self._limit = limit
             keys = self._shard.entry.range
             self.units = tuple(unit for unit in UNITS if limit[unit] and (keys.start or keys.end))
-            self.forget()
+            for claim, most in zip(self._claims, limit, strict=True):
+                claim.full_until = 0.0
+                if claim.ordered is not None:  # its entry may be in the log already
+                    claim.ordered = min(claim.ordered, most) if most else None
 
     def forget(self) -> None:
-        """Drops orders and wishes: they were for another leadership, or for other limits."""
+        """Drops orders and wishes: they were for another leadership."""
         self._claims = (_Claim(), _Claim())
         self._wait, self._has_given_up = None, False
 
-    def sliced(self, policy: Policy) -> Policy:
-        """The namespace's policy with this shard's slice: what its state should have.
-
-        Also confirms the orders that the state has followed.
-        """
-        if not self.units:
-            return policy.with_slice(policy.limit, policy.budget_bytes) if any(policy.limit) else policy
-        state = self._shard.state
-        sizes = list(state.granted())
+    def follow(self, limit: Size) -> None:
+        """A leader's turn under these limits: confirms the orders that the state has followed."""
+        self.want_limit(limit)
         for unit in self.units:
-            claim = self._claims[unit]
-            if claim.ordered == sizes[unit] and state.policy.limit[unit] and not state.over_budget():
-                claim.ordered, claim.done_order = None, claim.order
+            claim, state = self._claims[unit], self._shard.state
+            if claim.ordered == state.policy.slice[unit] and not state.over_budget():
+                claim.ordered = None
+                claim.followed += 1
                 self.report_soon()
-            elif claim.ordered is not None:
-                sizes[unit] = claim.ordered
-        return policy.with_slice(sizes, policy.budget_bytes)
+
+    def sizes(self) -> Size:
+        """The slice that the state should have."""
+        if not self.units:
+            return self._limit
+        pairs = zip(self._shard.state.granted(), self._claims, strict=True)
+        return Size(*(granted if claim.ordered is None else claim.ordered for granted, claim in pairs))
 
     # ---- writes ----------------------------------------------------------------------------------------
 
@@ -155,13 +159,12 @@ class SliceHolder:
             claim.full_until = 0.0
         if growth <= self._room(unit, granted) or self._has_given_up:
             return False
-        if claim.ordered is not None:
-            return True  # for the entry with the new slice
-        if claim.full_until and (largest <= granted or not shard.state.policy.eviction.evicts):
-            return False
-        if not claim.needed:
-            self.report_soon()
-        claim.waiting, claim.needed = growth + claim.under_way, largest
+        if claim.ordered in (None, shard.state.granted()[unit]):  # otherwise the new slice is on its way
+            if claim.full_until and (largest <= granted or not shard.state.policy.eviction.evicts):
+                return False
+            if not claim.needed:
+                self.report_soon()
+            claim.waiting, claim.needed = growth + claim.under_way, largest
         if self._wait is None:
             self._wait = object()
             shard.driver.call_later(PATIENCE, partial(self._give_up, self._wait))
@@ -169,27 +172,20 @@ class SliceHolder:
 
     def _give_up(self, wait: object) -> None:
         if wait is self._wait:
-            self._has_given_up = True
+            self._wait, self._has_given_up = None, True
             self._shard.request_turn()
 
-    def explained(self, results: list[OpResult]) -> list[OpResult]:
-        """The results with the true cause of each refusal: the state knows nothing of the other shards."""
-        if isinstance(results, Successes):
-            return results
-        # A sealed shard has errors in the place of results.
-        return [self._explained(each) if isinstance(each, OpResult) else each for each in results]
-
-    def _explained(self, result: OpResult) -> OpResult:
-        if result.many is not None and result.many.errors:
-            errors = tuple(map(self._explained, result.many.errors))
-            return result._replace(many=result.many._replace(errors=errors))
-        if result.field not in LIMIT_FIELDS:
-            return result
-        state, unit = self._shard.state, LIMIT_FIELDS.index(result.field)
+    def explained(self, refusal: OpResult) -> OpResult:
+        """The refusal with its true cause: the state knows nothing of the other shards."""
+        # Without a time to come back, the write alone is larger than the limit.
+        if not (self.units and refusal.field in LIMIT_FIELDS and refusal.retry_after_ms):
+            return refusal
+        state, unit = self._shard.state, LIMIT_FIELDS.index(refusal.field)
         claim = self._claims[unit]
-        if state.policy.eviction.evicts or not claim.full_until:
+        will_grow = (claim.ordered or 0) > state.granted()[unit]
+        if state.policy.eviction.evicts or not claim.full_until or will_grow:
             return _NO_ANSWER
-        return result._replace(message=state.policy.refusal_text(unit, claim.others + state.used()[unit]))
+        return refusal._replace(message=state.policy.refusal_text(unit, claim.others + state.used()[unit]))
 
     # ---- the placement leader --------------------------------------------------------------------------
 
@@ -202,10 +198,14 @@ class SliceHolder:
         for unit in self.units:
             claim = self._claims[unit]
             yield SliceReport(
-                shard.entry.group, unit, group.applied_index, used[unit], granted[unit],
-                now - self._last_used[1] > IDLE_AFTER, group.is_leader and shard.state.sealed is None,
-                min(claim.lacked + claim.waiting, self._limit[unit]), claim.needed, claim.done_order,
+                shard.entry.group, unit, group.applied_index, used[unit],
+                max(granted[unit], claim.ordered or 0), now - self._last_used[1] > IDLE_AFTER,
+                group.is_leader and shard.state.sealed is None,
+                min(claim.lacked + claim.waiting, self._limit[unit]), claim.needed, self._ticket(unit),
             )  # fmt: skip
+
+    def _ticket(self, unit: int) -> int:
+        return (self._shard.group.term << 32) + self._claims[unit].followed
 
     def take(self, order: SliceOrder) -> None:
         """Follows an order, if this replica leads."""
@@ -213,12 +213,17 @@ class SliceHolder:
         if unit not in self.units or not shard.group.is_leader:
             return
         claim, state = self._claims[unit], shard.state
+        if order.ticket != self._ticket(unit) or claim.ordered is not None:
+            return
         in_use = 0 if order.evicts else min(state.granted()[unit], state.used()[unit] + claim.under_way)
         claim.ordered = min(max(order.granted, in_use), self._limit[unit])
-        claim.order, claim.others = order.id, order.others
-        claim.full_until = shard.clock.monotonic() + FULL_FOR if order.is_full else 0.0
+        claim.others = order.others
+        if order.is_full:
+            claim.full_until = shard.clock.monotonic() + FULL_FOR
+        elif claim.ordered > state.granted()[unit] or not claim.under_way:  # else refusals may still come
+            claim.full_until = 0.0
         claim.lacked = claim.waiting = claim.needed = 0
-        self._wait, self._has_given_up = None, False
+        self._has_given_up = False
         shard.request_turn()
 
 

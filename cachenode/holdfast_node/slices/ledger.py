@@ -1,14 +1,16 @@
 """The placement leader's side of the slices: turns reports into orders, and remembers those under way.
 
 Invariants:
-- A shard has one order under way for each limit. Until its leader confirms it, the larger of the old and the
-  new slice counts.
+- A shard has one order under way for each limit. It is repeated until a leader reports a later ticket, which
+  makes it void (holder.py). Until then the larger of the old and the new slice counts.
 - Nothing is ordered for a namespace while the slice of one of its shards is unknown.
-- The next placement leader needs none of this memory: every replica reports its slice.
+- The next placement leader needs none of this memory: every replica reports its slice. Its first order to
+  each shard changes nothing but the ticket, so that no order of its predecessor can arrive later.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -16,12 +18,12 @@ from holdfast_node.access.table import RESTORE
 from holdfast_node.node_messages import SliceOrder, SliceReport
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.controller import DOWN_AFTER, PlacementController
-from holdfast_node.slices.division import Claim, grants
+from holdfast_node.slices.division import Claim, Grant, grants
 
 # All times are in seconds.
 SETTLE = 0.6
-"""A new placement leader waits for one more report, which shows the last orders of the one before."""
-ORDER_LOST_AFTER = 1.5
+"""A new placement leader waits until the one before has stepped down, and for one more report."""
+REPEAT_AFTER = 0.4
 DIVIDE_EVERY = 0.25
 """Unless a write waits: then every report counts."""
 
@@ -29,15 +31,14 @@ DIVIDE_EVERY = 0.25
 class _Promise(NamedTuple):
     order: SliceOrder
     at: float
+    is_first: bool
 
 
 class _Known(NamedTuple):
-    """The newest report of a slice, from this node at this time. is_idle: at all replicas."""
+    """What is known of a slice, and the node that has reported it."""
 
     report: SliceReport
     node: int
-    at: float
-    is_idle: bool
 
 
 class SliceLedger:
@@ -46,25 +47,32 @@ class SliceLedger:
     def __init__(self, send: Callable[[int, SliceOrder], None]) -> None:
         self._send = send
         self._promises: dict[tuple[int, int], _Promise] = {}  # by group and unit
+        self._ordered: set[tuple[int, int]] = set()  # in this leadership
+        self._led_since: float | None = None
         self._divide_at = 0.0
 
     def reported(self, controller: PlacementController, slices: Iterable[SliceReport], now: float) -> None:
         """Sends the orders that are due after a node's report, which the controller has stored."""
         if not controller.leads or controller.led_since is None or now - controller.led_since < SETTLE:
             return
+        if controller.led_since != self._led_since:
+            self._led_since, self._promises, self._ordered = controller.led_since, {}, set()
         if now >= self._divide_at or any(each.needed for each in slices):
             known = _newest(controller, now)
-            self._divide_at = (
-                now if any(each.report.needed for each in known.values()) else now + DIVIDE_EVERY
-            )
+            waits = any(each.report.needed and each.report.leads for each in known.values())
+            self._divide_at = now if waits else now + DIVIDE_EVERY
             self._divide(controller.replica.state, known, now)
 
     def _divide(self, state: Content, known: dict[tuple[int, int], _Known], now: float) -> None:
-        self._promises = {
-            key: promise
-            for key, promise in self._promises.items()
-            if key in known and _is_under_way(promise, known[key])
-        }
+        self._ordered &= known.keys()
+        for key, promise in list(self._promises.items()):
+            last = known.get(key)
+            # Without a leader it stays under way: the next one may still commit the entry.
+            if last is None or (last.report.leads and last.report.ticket > promise.order.ticket):
+                del self._promises[key]
+            elif last.report.leads and now - promise.at > REPEAT_AFTER:
+                self._promises[key] = promise._replace(at=now)
+                self._send(last.node, promise.order)
         restore = state.access.get(RESTORE)
         limited = {(state.shards[group].namespace, unit) for group, unit in known if group in state.shards}
         for name, unit in sorted(limited):
@@ -74,41 +82,50 @@ class SliceLedger:
             is_restored = restore is not None and name in restore.staged
             if is_restored or not space.limits[unit] or any((group, unit) not in known for group in groups):
                 continue
-            claims = {group: self._claim(known[group, unit], now) for group in groups}
-            used = sum(claim.used for claim in claims.values())
-            for group, grant in grants(space.limits[unit], claims, evicts=space.eviction.evicts).items():
-                last = known[group, unit]
-                order = SliceOrder(group, unit, last.report.order + 1, *grant, used - last.report.used)
-                self._promises[group, unit] = _Promise(order, now)
-                self._send(last.node, order)
+            shards = [known[group, unit] for group in groups]
+            if self._has_voided_old_orders(shards, now):
+                claims = {each.report.group: self._claim(each) for each in shards}
+                used = sum(claim.used for claim in claims.values())
+                for group, grant in grants(space.limits[unit], claims, evicts=space.eviction.evicts).items():
+                    self._order(known[group, unit], grant, used - claims[group].used, now)
 
-    def _claim(self, known: _Known, now: float) -> Claim:
-        report = known.report
+    def _has_voided_old_orders(self, shards: list[_Known], now: float) -> bool:
+        """Sends the first order to the leaders that have had none. True: all of them have followed it."""
+        led = {(each.report.group, each.report.unit): each for each in shards if each.report.leads}
+        for key, each in led.items():
+            if key not in self._ordered:
+                self._order(each, Grant(each.report.granted), 0, now)
+        return not any(self._promises[key].is_first for key in led.keys() & self._promises.keys())
+
+    def _order(self, shard: _Known, grant: Grant, others: int, now: float) -> None:
+        group, unit = key = shard.report.group, shard.report.unit
+        order = SliceOrder(group, unit, shard.report.ticket, *grant, others)
+        self._promises[key] = _Promise(order, now, key not in self._ordered)
+        self._ordered.add(key)
+        self._send(shard.node, order)
+
+    def _claim(self, shard: _Known) -> Claim:
+        report = shard.report
         promise = self._promises.get((report.group, report.unit))
-        return Claim(
-            report.used, report.granted, report.wanted, report.needed, known.is_idle,
-            None if promise is None else promise.order.granted, report.leads and now - known.at <= DOWN_AFTER,
-        )  # fmt: skip
-
-
-def _is_under_way(promise: _Promise, known: _Known) -> bool:
-    """Without a leader it stays so: the next one may still commit the entry."""
-    is_over = known.report.order == promise.order.id or known.at - promise.at > ORDER_LOST_AFTER
-    return not (known.report.leads and is_over)
+        wanted, needed = (report.wanted, report.needed) if report.leads else (0, 0)
+        promised = None if promise is None else promise.order.granted
+        return Claim(report.used, report.granted, wanted, needed, report.is_idle, promised, report.leads)
 
 
 def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _Known]:
-    """By group and unit: the latest report of a leader, or else that of the replica that has applied most."""
-    known: dict[tuple[int, int], _Known] = {}
-    ranks: dict[tuple[int, int], tuple[bool, int, float]] = {}
+    """By group and unit: the report of a leader, or else that of the replica that has applied most."""
+    replicas: dict[tuple[int, int], list[_Known]] = defaultdict(list)
     for node, last in controller.last_reports.items():
-        is_up = now - last.at <= DOWN_AFTER
+        is_down = now - last.at > DOWN_AFTER
         for report in last.report.slices:
-            key, rank = (report.group, report.unit), (report.leads and is_up, report.applied, last.at)
-            before = known.get(key)
-            is_idle = (report.is_idle or not is_up) and (before is None or before.is_idle)
-            if before is None or rank > ranks[key]:
-                known[key], ranks[key] = _Known(report, node, last.at, is_idle), rank
-            elif is_idle != before.is_idle:
-                known[key] = before._replace(is_idle=is_idle)
-    return known
+            seen = report._replace(leads=False, is_idle=True) if is_down else report
+            replicas[report.group, report.unit].append(_Known(seen, node))
+    return {key: _combined(reports) for key, reports in replicas.items()}
+
+
+def _combined(replicas: list[_Known]) -> _Known:
+    report, node = max(replicas, key=lambda each: (each.report.leads, each.report.applied))
+    # The next leader may commit the entry for an order that only the last one has reported.
+    granted = report.granted if report.leads else max(each.report.granted for each in replicas)
+    is_idle = all(each.report.is_idle for each in replicas)
+    return _Known(report._replace(granted=granted, is_idle=is_idle), node)

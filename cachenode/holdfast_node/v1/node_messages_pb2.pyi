@@ -470,13 +470,14 @@ class SliceReport(_message.Message):
     LEADS_FIELD_NUMBER: _builtins.int
     WANTED_FIELD_NUMBER: _builtins.int
     NEEDED_FIELD_NUMBER: _builtins.int
-    ORDER_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     unit: _builtins.int
     """0: bytes, 1: keys."""
     applied: _builtins.int
     used: _builtins.int
     granted: _builtins.int
+    """The slice of the state, or that of the order being followed if it is larger."""
     is_idle: _builtins.bool
     """The replica has had no operation for two seconds."""
     leads: _builtins.bool
@@ -485,8 +486,8 @@ class SliceReport(_message.Message):
     """Growth that had no room since the last order, and that of the write that waits."""
     needed: _builtins.int
     """The size of the largest key of the write that waits. 0: none waits."""
-    order: _builtins.int
-    """The id of the last SliceOrder that has taken effect."""
+    ticket: _builtins.int
+    """Rises when a SliceOrder has taken effect, and with the term."""
     def __init__(
         self,
         *,
@@ -499,11 +500,11 @@ class SliceReport(_message.Message):
         leads: _builtins.bool = ...,
         wanted: _builtins.int = ...,
         needed: _builtins.int = ...,
-        order: _builtins.int = ...,
+        ticket: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "granted", b"granted", "group", b"group", "is_idle", b"is_idle", "leads", b"leads", "needed", b"needed", "order", b"order", "unit", b"unit", "used", b"used", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "granted", b"granted", "group", b"group", "is_idle", b"is_idle", "leads", b"leads", "needed", b"needed", "ticket", b"ticket", "unit", b"unit", "used", b"used", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -715,7 +716,7 @@ class SliceOrder(_message.Message):
 
     GROUP_FIELD_NUMBER: _builtins.int
     UNIT_FIELD_NUMBER: _builtins.int
-    ID_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
     GRANTED_FIELD_NUMBER: _builtins.int
     EVICTS_FIELD_NUMBER: _builtins.int
     IS_FULL_FIELD_NUMBER: _builtins.int
@@ -723,7 +724,8 @@ class SliceOrder(_message.Message):
     group: _builtins.int
     unit: _builtins.int
     """As in SliceReport."""
-    id: _builtins.int
+    ticket: _builtins.int
+    """Of the report that it answers. The order is void once the shard has another ticket."""
     granted: _builtins.int
     evicts: _builtins.bool
     """True: keys are evicted to fit the slice. False: the slice does not shrink below the present use."""
@@ -736,7 +738,7 @@ class SliceOrder(_message.Message):
         *,
         group: _builtins.int = ...,
         unit: _builtins.int = ...,
-        id: _builtins.int = ...,
+        ticket: _builtins.int = ...,
         granted: _builtins.int = ...,
         evicts: _builtins.bool = ...,
         is_full: _builtins.bool = ...,
@@ -744,7 +746,7 @@ class SliceOrder(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["evicts", b"evicts", "granted", b"granted", "group", b"group", "id", b"id", "is_full", b"is_full", "others", b"others", "unit", b"unit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evicts", b"evicts", "granted", b"granted", "group", b"group", "is_full", b"is_full", "others", b"others", "ticket", b"ticket", "unit", b"unit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

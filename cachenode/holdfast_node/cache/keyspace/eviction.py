@@ -29,6 +29,8 @@ from holdfast_node.limits import BUDGET_OVERSHOOT, SLICE_OVERSHOOT
 
 RECENCY_MAX = 3
 RECENCY_NEW = 1
+FULL_RETRY_MS = 1000
+"""About the time in which room that a delete frees reaches all shards."""
 _BEHIND = OpResult(int(Reason.BUSY), message="eviction is behind the writes", retry_after_ms=20)
 # Recency is a part of the record, so changing it copies the value: a visit counts once more for each of
 # these.
@@ -83,10 +85,12 @@ def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | No
             f"a write of {written} {name} is larger than the namespace's limit of {limit} {name}: raise it"
             f" with `holdfast namespace set --max-{name}`"
         )
-        return OpResult(int(Reason.OUT_OF_SPACE), message=message)
+        return OpResult(int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit])
     if not policy.eviction.evicts or written > granted:
         message = policy.refusal_text(unit, used)
-        return OpResult(int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit])
+        return OpResult(
+            int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit], retry_after_ms=FULL_RETRY_MS
+        )
     return _BEHIND if used > granted + granted // SLICE_OVERSHOOT else None
 
 

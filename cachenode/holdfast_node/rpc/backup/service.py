@@ -13,6 +13,7 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast_raft.errors import RaftError
 
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
+from holdfast_node.cache.keyspace.bucket import counted_bytes
 from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.node.node import NodeCore
@@ -135,12 +136,12 @@ class BackupService:
             leader = self._context.address_of(shard.leader or 0)
             raise error(Reason.NOT_LEADER, f"this node does not lead group {entry.group}", leader=leader)
         # With another budget the shard could evict the keys. Writes in the queue would not be counted.
-        policy, bound = self._core.policy_of(entry.namespace), shard.memory_bound
-        wanted = policy and shard.slices.sliced(bound.applied_to(policy))
-        has_policy = self._core.epoch >= request.epoch and state.policy == wanted
+        bound = shard.memory_bound
+        has_policy = self._core.epoch >= request.epoch and shard.has_wanted_policy()
         if not has_policy or state.level < ACCESS_LEVEL or shard.figures().queue_operations:
             raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"group {entry.group} waits for a snapshot", retry_after_ms=50)
-        if bound.budget_bytes and state.byte_count + sum(map(len, keys.records)) > bound.budget_bytes:
+        size_bytes = sum(map(counted_bytes, keys.places, keys.records))
+        if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

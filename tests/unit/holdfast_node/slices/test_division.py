@@ -21,7 +21,9 @@ def test_slices_grow_only_by_room_that_nobody_holds(limit, claims, evicts):
     growth = sum(max(0, order.granted - claims[group].held) for group, order in orders.items())
     assert growth <= max(0, limit - held)
     assert all(claims[group].leads and claims[group].promised is None for group in orders)
-    if not evicts or sum(claim.demand if claim.leads else claim.held for claim in claims.values()) <= limit:
+    if sum(claim.demand for claim in claims.values()) <= limit:
+        assert not any(order.is_full for order in orders.values())
+    if not evicts or sum(claim.demand for claim in claims.values()) <= limit:
         assert not any(order.evicts for order in orders.values())
 
 
