@@ -289,7 +289,10 @@ class Writes:
         """Whether the state would refuse the whole frame. In the log it would still cause snapshots."""
         state = self._shard.state
         is_bounded = self._shard.memory_bound.budget_bytes == state.policy.budget_bytes
-        return is_bounded and not write.proposed and state.refuses_all(write.ops)
+        if not is_bounded or write.proposed or not state.refuses_all(write.ops):
+            return False
+        limit_bytes = state.policy.limit.bytes  # more memory would not help a write that is larger
+        return not limit_bytes or state.growth(write.ops).largest.bytes <= limit_bytes
 
     def _hold(self) -> bool:
         """The first frame must wait. Puts those that may pass it in front. True: there are some."""
