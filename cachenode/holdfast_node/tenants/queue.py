@@ -40,8 +40,14 @@ IN_PROGRESS_COST: Final = 8 * PIECE_COST
 GIVING_WAY_COST: Final = 2 * PIECE_COST
 GIVING_WAY_COST_PER_S: Final = 40_000
 """What a queue that gives way may have in progress, and may start in a second."""
-IN_PROGRESS_S: Final = 0.02
-"""An older piece does not count as in progress, so that a shard without a leader does not stop the others."""
+STUCK_FACTOR: Final = 4
+STUCK_S_MIN, STUCK_S_MAX = 0.02, 0.2
+"""A piece is stuck if it takes this many times as long as the quick ones, within these bounds.
+
+It then no longer counts as in progress, so that a shard without a leader does not stop the others.
+"""
+STUCK_GROWTH: Final = 1.25
+"""With each slow answer. A quick one lowers the time at once."""
 LIMIT_WAIT_S: Final = 0.5
 WAIT_SHARE: Final = 0.5
 SLEEP_S_MIN: Final = 0.002
@@ -125,6 +131,7 @@ class Queue:
         self._waiting: deque[Work] = deque()
         self._in_progress: dict[Piece, None] = {}  # the oldest first
         self._in_progress_cost = 0
+        self._stuck_s = STUCK_S_MIN
         self._timer: asyncio.Handle | None = None
         self._waits_for: Bucket | None = None
         self._waits_for_room = self._is_running = False
@@ -173,8 +180,11 @@ class Queue:
 
     def end(self, piece: Piece) -> None:
         """The piece is answered, or its caller has gone. Call it once."""
+        now = self._now()
+        stuck_s = min(STUCK_FACTOR * (now - piece.started_at), STUCK_GROWTH * self._stuck_s, STUCK_S_MAX)
+        self._stuck_s = max(STUCK_S_MIN, stuck_s)
         if piece.reads:
-            self.rates.settle(piece.reads, piece.deposit, self._now())
+            self.rates.settle(piece.reads, piece.deposit, now)
         if piece in self._in_progress:
             self._forget(piece)
         if self._waits_for_room or (piece.deposit and self._waits_for):
@@ -256,7 +266,7 @@ class Queue:
             self._paced_until = 0.0
         while self._in_progress_cost >= cost_max:
             oldest = next(iter(self._in_progress))
-            if (left_s := oldest.started_at + IN_PROGRESS_S - now) > 0:
+            if (left_s := oldest.started_at + self._stuck_s - now) > 0:
                 self._run_after(left_s)
                 self._waits_for_room = True
                 return True

@@ -313,6 +313,18 @@ async def test_little_is_in_progress_while_another_namespace_is_active_anywhere(
 
 
 @simulated
+async def test_little_is_in_progress_also_if_all_answers_are_slow():
+    """A node that is short of CPU or has a slow disk must not be given more for that."""
+    cluster = Cluster()
+    cluster.load(0, per_s=50, name="b")
+    await asyncio.sleep(0.1)
+    flood = cluster.send(0, count=100_000, answer_s=0.1, timeout_s=60)
+    await asyncio.sleep(2)
+
+    assert 0 < flood.in_progress <= GIVING_WAY_COST
+
+
+@simulated
 async def test_a_shard_that_does_not_answer_does_not_stop_its_namespace():
     """What cannot start in half of its time is refused."""
     cluster = Cluster()
