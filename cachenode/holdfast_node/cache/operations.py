@@ -227,6 +227,16 @@ def _holds(compare: Compare, record: bytes | None) -> bool:
     return compare.revision == present
 
 
+def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
+    """The steps that a write would take now, by its conditions: itself, a branch of a Txn, or none."""
+    record_of = space.buckets.get
+    steps: tuple[Op, ...] = (op,)
+    if op.txn is not None:
+        compares, then, otherwise = op.txn
+        steps = then if all(_holds(compare, record_of(compare.key)) for compare in compares) else otherwise
+    return () if any(_condition(step, record_of(step.key)) for step in steps) else steps
+
+
 def _transaction(space: Keyspace, op: Op) -> OpResult:
     """Evaluates the compares, tries one list of steps on copies, then applies all of them or none."""
     assert op.txn is not None, "the decoder gives every Txn its parts"

@@ -75,7 +75,7 @@ class State:
         # The unreleased images. Buckets stay marked as FROZEN until the last one is released.
         self._freezes: list[Image] = []
         self.on_changes: Callable[[list[Change]], None] | None = None
-        """Receives the changes of each entry while it is applied. It must not change the state."""
+        """Receives the changes of each entry while it is applied. It must not raise or change the state."""
 
     @classmethod
     def restored(cls, builder: Builder) -> State:
@@ -293,7 +293,8 @@ class State:
             results = []
         if self.on_changes is not None:
             events = space.history.events
-            self.on_changes(list(islice(reversed(events), len(events) - first_change))[::-1])
+            count = max(0, len(events) - first_change)  # a restore may have replaced the history
+            self.on_changes(list(islice(reversed(events), count))[::-1])
         space.end_entry()
         return results
 
@@ -415,8 +416,17 @@ class State:
         _, revision, deadline_ms = HEADER.unpack_from(record)
         return Record(record[HEADER_BYTES:], revision, deadline_ms)
 
+    def expected_steps(self, op: Op) -> tuple[Op, ...]:
+        """The steps that a write would take if it were applied now."""
+        return operations.expected_steps(self._space, op)
+
+    def size_of(self, key: bytes) -> int:
+        """What a key counts for against the budget; 0: it does not exist."""
+        record = self._space.buckets.get(key)
+        return 0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
+
     def sizes_of(self, keys: Collection[bytes]) -> list[int]:
-        """What each key counts for against the budget; 0: it does not exist."""
+        """`size_of` each key."""
         return [
             0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
             for key, record in zip(keys, self._space.buckets.get_all(keys), strict=True)

@@ -6,7 +6,10 @@ above or below its budget, and the next entry corrects it.
 
 Invariants:
 - Nothing here changes the state or is stored. A new leader adopts the keys in steps, by their revisions.
-- The keys that are being written are no victims, unless the policy `evicts_new_keys`.
+- The keys that are being written are no victims, unless the policy `evicts_new_keys`. So a victim needs no
+  revision: no write lies between the choice and the entry. Neither are the keys that the entry compares or
+  touches.
+- A write that is late, too large or whose condition fails gets no victims. In doubt it gets none.
 - A victim that its entry has not evicted returns to the policy.
 - No call takes time for the number of keys in the shard.
 
@@ -20,9 +23,9 @@ from typing import NamedTuple
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Victims
-from holdfast_node.cache.keyspace.bucket import HEADER, counted_bytes
+from holdfast_node.cache.keyspace.bucket import HEADER, RECORD_OVERHEAD, counted_bytes
 from holdfast_node.cache.keyspace.inherited_events import Change
-from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, PUT, Op
+from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, NO_REVISION, PUT, Op
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
 
@@ -33,8 +36,14 @@ USES_A_SECOND, USES_AN_EVICTION = 20_000, 16
 USES_A_BURST, USES_A_KEY = 20_000, 2
 # Keys that are adopted in one step. It takes about 1 ms.
 _ADOPTED_KEYS = 256
+# The steps before the victims of a shard that is over its budget: twice as many keys as an entry may evict.
+_STEPS_WHEN_BEHIND = 2 * limits.EVICT_KEYS_MAX // _ADOPTED_KEYS + 1
+# After this many overwrites without any growth, the next writes are taken for overwrites too, and are not
+# looked up. Those under way may be this fraction (1/n) of the shard.
+_OVERWRITES_MIN, _UNCHECKED_SHARE = 1000, 32
 _OVERHEAD = limits.KEY_OVERHEAD_BYTES
 _STORING = (PUT, COMPARE_AND_SET, INCREMENT)
+_NO_VICTIMS = Victims([], [], is_all=True)
 
 
 class Sampler:
@@ -85,6 +94,7 @@ class Evictor:
         self._writing: dict[bytes, int] = {}
         self._leaving: set[bytes] = set()
         self._more_bytes = self._more_keys = 0
+        self._overwrites = 0  # since the shard last grew
 
     @property
     def is_behind(self) -> bool:
@@ -109,34 +119,37 @@ class Evictor:
                     policy.adopt(key, counted_bytes(key, record), age)
         return self._next_adopted is not None
 
-    def follow(self, changes: Iterable[Change]) -> None:
+    def follow(self, changes: list[Change]) -> None:
         """Tells the policy what an entry has changed."""
-        policy, overwritten = self.policy, self.overwritten
+        policy, overwritten, leaving = self.policy, self.overwritten, self._leaving
+        self._overwrites += len(changes)
         for change in changes:
             key, record, previous = change[1], change[3], change[4]
             if record is None:
-                if key not in self._leaving:  # the policy has forgotten its victims
+                if key not in leaving:  # the policy has forgotten its victims
                     policy.remove(key)
             elif previous is None:
-                policy.add(key, counted_bytes(key, record))
+                policy.add(key, len(key) + len(record) + RECORD_OVERHEAD)
+                self._overwrites = 0
             else:
                 overwritten.append(key)
                 if len(record) != len(previous):
-                    policy.resize(key, counted_bytes(key, record))
+                    policy.resize(key, len(key) + len(record) + RECORD_OVERHEAD)
+                    self._overwrites = 0
 
-    def choose(self, runs: Iterable[Sequence[Op]]) -> Choice:
+    def choose(self, runs: Iterable[Sequence[Op]], stamp_ms: int) -> Choice:
         """The victims for an entry with these writes. Pass the result to `settle` when it has an outcome."""
         state = self._state
-        sizes = _sizes_written(runs, state.policy.budget_bytes)
+        sizes, named = self._expected(runs, stamp_ms)
         before = self._more_bytes, self._more_keys
         total = sum(sizes.values())
         spare_bytes, spare_keys = state.byte_count // 8, state.key_count // 8
-        if state.over_budget(before[0] + total + spare_bytes, before[1] + len(sizes) + spare_keys):
-            victims = self._make_room(sizes)
-        else:  # they fit easily even if all keys are new, so none is looked up
-            self._more_bytes += total
+        victims = _NO_VICTIMS
+        if not state.over_budget(before[0] + total + spare_bytes, before[1] + len(sizes) + spare_keys):
+            self._more_bytes += total  # they fit easily even if all keys are new, so none is looked up
             self._more_keys += len(sizes)
-            victims = Victims([], [], is_all=True)
+        elif self.is_behind or not self._expects_overwrites(total):
+            victims = self._make_room(sizes, named)
         self._writing.update(sizes)
         self._under_way += 1
         return Choice(victims, sizes, self._more_bytes - before[0], self._more_keys - before[1])
@@ -151,25 +164,67 @@ class Evictor:
                 self._writing.pop(key, None)
         else:
             self._writing.clear()
-        victims = [*choice.victims.before, *choice.victims.after]
-        self._leaving.difference_update(victims)
-        for key, size in zip(victims, self._state.sizes_of(victims), strict=True):
-            if size:
-                self.policy.add(key, size)
+        if victims := [*choice.victims.before, *choice.victims.after]:
+            self._leaving.difference_update(victims)
+            for key, size in zip(victims, self._state.sizes_of(victims), strict=True):
+                if size:
+                    self.policy.add(key, size)
         if self.policy.evicts_new_keys:
             for key, size in zip(choice.written, self._state.sizes_of(choice.written), strict=True):
                 if not size and key not in self._writing:
                     self.policy.remove(key)
 
-    def _make_room(self, sizes: dict[bytes, int]) -> Victims:
+    def _expected(self, runs: Iterable[Sequence[Op]], stamp_ms: int) -> tuple[dict[bytes, int], list[bytes]]:
+        """What each key will count for after these writes, and further keys that they name."""
+        sizes: dict[bytes, int] = {}
+        named: list[bytes] = []
+        for ops in runs:
+            for op in ops:
+                if op.many is not None:
+                    if min(op.many.not_afters, default=0) >= stamp_ms:
+                        for key, value in zip(op.many.keys, op.many.values, strict=True):
+                            sizes[key] = len(key) + len(value) + _OVERHEAD
+                elif op.not_after < stamp_ms:
+                    continue
+                elif op.kind == PUT and not op.presence and op.if_revision == NO_REVISION:
+                    sizes[op.key] = len(op.key) + len(op.value) + _OVERHEAD
+                else:
+                    named += op.keys()
+                    sizes.update(self._expected_of(op, sizes))
+        budget_bytes = self._state.policy.budget_bytes
+        if max(sizes.values(), default=0) > budget_bytes:
+            sizes = {key: size for key, size in sizes.items() if size <= budget_bytes}
+        return sizes, named
+
+    def _expected_of(self, op: Op, earlier: Collection[bytes]) -> dict[bytes, int]:
+        """As `_expected`, for any write. earlier: the keys that its entry writes before it."""
+        policy, keys = self._state.policy, op.keys()
+        if any(key in earlier or key in self._writing for key in keys):
+            return {}  # the state cannot tell whether its conditions will hold
+        steps = [step for step in self._state.expected_steps(op) if step.kind in _STORING]
+        sizes = {step.key: len(step.key) + len(step.value) + _OVERHEAD for step in steps}
+        is_too_large = sum(sizes.values()) > policy.budget_bytes or len(sizes) > policy.limit.keys > 0
+        return {} if is_too_large else sizes
+
+    def _expects_overwrites(self, total_bytes: int) -> bool:
+        """Whether writes of this size need not be looked up. Never under a namespace's limit."""
+        return (
+            self._overwrites >= _OVERWRITES_MIN
+            and (self._under_way + 1) * total_bytes * _UNCHECKED_SHARE <= self._state.byte_count
+            and not any(self._state.policy.limit)
+        )
+
+    def _make_room(self, sizes: dict[bytes, int], named: list[bytes]) -> Victims:
         state, policy, writing, leaving = self._state, self.policy, self._writing, self._leaving
         pairs = zip(sizes.items(), state.sizes_of(sizes), strict=True)
         changed = [(key, size, stored) for (key, size), stored in pairs if size != stored or key in leaving]
-        if not changed and not self.is_behind:
-            return Victims([], [], is_all=True)
-        for _ in range(1 + len(changed) // 64):  # keys are adopted faster than they are evicted
+        is_behind = self.is_behind
+        if not changed and not is_behind:
+            return _NO_VICTIMS
+        # Keys are adopted faster than they are evicted.
+        for _ in range(_STEPS_WHEN_BEHIND if is_behind else 1 + len(changed) // 64):
             self.adopt()
-        search = _Search(set(sizes))
+        search = _Search({*sizes, *named})
         # New keys that are victims exceed the budget until their entry ends, and may do so only a little.
         lent = 0
         if policy.evicts_new_keys:
@@ -203,7 +258,7 @@ class Evictor:
                     search.is_exhausted = True
                     return
                 continue
-            size = search.new.get(key) or writing.get(key) or state.sizes_of((key,))[0]
+            size = search.new.get(key) or writing.get(key) or state.size_of(key)
             if not size or key in self._leaving:
                 continue
             if key in search.spared or (key in writing and not policy.evicts_new_keys):
@@ -214,7 +269,7 @@ class Evictor:
             self._leaving.add(key)
             self._more_bytes -= size
             self._more_keys -= 1
-            is_behind = self.is_behind
+            is_behind = state.over_budget(self._more_bytes, self._more_keys)
 
 
 class _Search:
@@ -229,22 +284,3 @@ class _Search:
         self.steps_left = limits.EVICT_VISITS_MAX
         self.victims_left = limits.EVICT_KEYS_MAX
         self.is_exhausted = False
-
-
-def _sizes_written(runs: Iterable[Sequence[Op]], budget_bytes: int) -> dict[bytes, int]:
-    """What each key will count for if all conditions hold. Without writes that are too large to be stored."""
-    sizes: dict[bytes, int] = {}
-    for ops in runs:
-        for op in ops:
-            if op.kind in _STORING:
-                sizes[op.key] = len(op.key) + len(op.value) + _OVERHEAD
-            elif op.many is not None:
-                rows = zip(op.many.keys, op.many.values, strict=True)
-                sizes.update({key: len(key) + len(value) + _OVERHEAD for key, value in rows})
-            elif op.txn is not None:
-                steps = _sizes_written((op.txn.then,), 2**63)
-                if sum(steps.values()) <= budget_bytes:
-                    sizes.update(steps)
-    if max(sizes.values(), default=0) > budget_bytes:
-        return {key: size for key, size in sizes.items() if size <= budget_bytes}
-    return sizes

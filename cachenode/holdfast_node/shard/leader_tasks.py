@@ -12,6 +12,7 @@ Invariants:
   TOUCH_INTERVAL_MS.
 - With another policy the leader has an evictor while the shard is near its budget. It receives the samples,
   and names the victims of every entry with writes. A follower's samples leave soon after each entry.
+- An exception of an evictor stops nothing else: CLOCK evicts until the leader or the policy changes.
 
 All decisions are made in `turn`, which the shard calls. The only timer requests the next turn, or runs it
 while the group sleeps. What the entries do is decided in cache/.
@@ -19,8 +20,11 @@ while the group sleeps. What the entries do is decided in cache/.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import compress
+from typing import Any, TypeVar
 
 from holdfast.errors import HoldfastError
 from holdfast_raft.consensus.proposals import Applied, ProposalDone
@@ -43,11 +47,14 @@ from holdfast_node.cache.memory_bound import wanted_policy
 from holdfast_node.cache.op import GET, Op
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult
-from holdfast_node.eviction.evictor import Evictor, Sampler
+from holdfast_node.eviction.evictor import Choice, Evictor, Sampler
 from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.group_clock import STEP_MS, GroupClock
+
+logger = logging.getLogger(__name__)
+_T = TypeVar("_T")
 
 # All times are in seconds.
 STEER_EVERY = 1.0
@@ -82,6 +89,7 @@ class LeaderTasks:
         self.stamps = GroupClock(shard.clock.monotonic())
         self._samples: dict[bytes, None] = {}
         self._evictor: Evictor | None = None
+        self._failed_policy = ""
         self._sampler = Sampler()
         self._hits: list[bytes] = []  # the samples for an evictor
         self._hits_sent_at = 0.0
@@ -157,6 +165,7 @@ class LeaderTasks:
         self._in_flight.clear()
         self._shard.slices.forget()
         self._set_evictor(None)
+        self._failed_policy = ""
         if leading:
             self._shard.request_turn()
 
@@ -216,21 +225,35 @@ class LeaderTasks:
         self, runs: Sequence[Sequence[Op]], done: ProposalDone
     ) -> tuple[Victims | None, ProposalDone]:
         """The victims for an entry with these writes, and the `done` with which it must be proposed."""
-        evictor = self._evictor
-        if evictor is None:
+        if (evictor := self._evictor) is None or (choice := self._choose(evictor, runs)) is None:
             return None, done
-        self._pass_hits()
-        choice = evictor.choose(runs)
 
         def settle(outcome: Applied | RaftError) -> None:
-            if evictor is self._evictor:
-                evictor.settle(choice)
+            self._guarded(evictor, evictor.settle, choice)
             done(outcome)
 
         return choice.victims, settle
 
+    def _choose(self, evictor: Evictor, runs: Sequence[Sequence[Op]]) -> Choice | None:
+        self._pass_hits()
+        return self._guarded(evictor, evictor.choose, runs, self.stamps.estimate(self._clock.monotonic()))
+
+    def _guarded(self, evictor: Evictor, method: Callable[..., _T], *arguments: Any) -> _T | None:
+        """Calls a method of an evictor or its policy. None: the evictor has ended, now or before."""
+        if evictor is not self._evictor:
+            return None
+        try:
+            return method(*arguments)
+        except Exception:
+            message = "the policy %s has failed, so shard %d evicts by clock; please report this"
+            logger.exception(message, evictor.name, self._shard.entry.group)
+            self._failed_policy = evictor.name
+            self._set_evictor(None)
+            return None
+
     def _has_own_policy(self) -> bool:
-        return self._shard.eviction_policy in POLICIES and self._shard.state.level >= EVICTION_LEVEL
+        name = self._shard.eviction_policy
+        return name in POLICIES and name != self._failed_policy and self._shard.state.level >= EVICTION_LEVEL
 
     def _is_near_budget(self, factor: int = 1) -> bool:
         state = self._shard.state
@@ -238,7 +261,7 @@ class LeaderTasks:
 
     def _set_evictor(self, evictor: Evictor | None) -> None:
         self._evictor = evictor
-        self._shard.state.on_changes = None if evictor is None else evictor.follow
+        self._shard.state.on_changes = evictor and partial(self._guarded, evictor, evictor.follow)
         self._adopt_at = _NEVER
 
     def _keep_evictor(self, now: float) -> None:
@@ -257,25 +280,29 @@ class LeaderTasks:
             self._set_evictor(evictor)
         if now >= self._adopt_at or self._adopt_at == _NEVER:
             pause = min(max(ADOPT_PAUSE_MIN, 2 * (now - self._adopt_at)), ADOPT_PAUSE_MAX)
-            self._adopt_at = now + pause if evictor.adopt() else _NEVER
+            self._adopt_at = now + pause if self._guarded(evictor, evictor.adopt) else _NEVER
 
     def _evict(self, now: float) -> None:
-        """Evicts without a write. An evictor first adopts all keys."""
-        if self._evictor is None:
+        """Evicts without a write. Also while keys are being adopted: writes may wait for the room."""
+        if (evictor := self._evictor) is None:
             self._propose(_EVICT, encode_evict, now)
-        elif _EVICT in self._in_flight or self._adopt_at != _NEVER or not self._group.can_propose():
             return
-        elif self._evictor.is_behind:
-            victims, settle = self.with_victims((), lambda _: None)
-            assert victims is not None, "there is an evictor"
-            if victims.before:
-                self._propose(
-                    _EVICT, lambda stamp_ms: encode_batch(stamp_ms, (), victims=victims), now, settle
-                )
-            elif victims.is_all:  # the search goes on
-                self._shard.request_turn()
-            else:
-                self._propose(_EVICT, encode_evict, now)
+        if _EVICT in self._in_flight or not self._group.can_propose() or not evictor.is_behind:
+            return
+        if (choice := self._choose(evictor, ())) is None:
+            self._propose(_EVICT, encode_evict, now)
+            return
+        settle = partial(self._guarded, evictor, evictor.settle, choice)
+        if choice.victims.before:
+            self._propose(
+                _EVICT, partial(encode_batch, runs=(), victims=choice.victims), now, lambda _: settle()
+            )
+            return
+        settle()
+        if choice.victims.is_all:  # the search goes on
+            self._shard.request_turn()
+        else:
+            self._propose(_EVICT, encode_evict, now)
 
     def _note_hits(self, keys: Sequence[bytes]) -> None:
         self._hits += keys
@@ -288,13 +315,15 @@ class LeaderTasks:
         """Gives the samples to the evictor, or sends them to the leader."""
         evictor, state, now = self._evictor, self._shard.state, self._clock.monotonic()
         if evictor is not None and evictor.overwritten:
-            evictor.policy.overwrite(self._sampler.sample(evictor.overwritten, state, now))
+            self._guarded(
+                evictor, evictor.policy.overwrite, self._sampler.sample(evictor.overwritten, state, now)
+            )
             evictor.overwritten = []
         if not self._hits:
             return
         keys, self._hits = self._sampler.sample(self._hits, state, now), []
         if evictor is not None:
-            evictor.policy.read(keys)
+            self._guarded(evictor, evictor.policy.read, keys)
         else:
             self._hits_sent_at = now
             for first in range(0, len(keys), limits.TOUCH_KEYS_MAX):

@@ -5,17 +5,19 @@ from __future__ import annotations
 import pytest
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
+from holdfast_node import limits
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import decode_entry
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.eviction import evictor
 from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_raft.consensus.group import ENTRY_BYTES_MAX
 from holdfast_raft.errors import Busy
 
-from tests.entries import copy_of, keys_of
+from tests.entries import apply, copy_of, keys_of, operation
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, put
 
 VALUE = b"v" * 28
@@ -233,3 +235,141 @@ def test_samples_are_bounded_and_repeated_keys_are_left_out_first():
 
     assert len(sampler.sample(named(b"a", evictor.USES_A_BURST + 1), state, 1.0)) == evictor.USES_A_BURST
     assert sampler.sample([b"hot"] * 500 + [b"new"], state, 1.001) == [b"hot", b"new"]
+
+
+def txn(**fields):
+    return pb.Operation(sequence=1, not_after_ms=WALL_MS + 10_000, txn=pb.Txn(**fields))
+
+
+def steps(keys, value=VALUE):
+    return [{"key": key, "put": {"value": value}} for key in keys]
+
+
+def commit(replica, *operations):
+    told = replica.write(*operations)
+    replica.turn()
+    replica.group.committed()
+    return told[0][0]
+
+
+LARGE = VALUE * 100
+WITHOUT_EFFECT = {
+    "late": put(b"new", LARGE, stamp_ms=WALL_MS - 60_000),
+    "present": put(b"a0000050", LARGE, if_absent=True),
+    "absent": put(b"new", LARGE, if_present=True),
+    "revision": put(b"a0000050", LARGE, if_revision=7),
+    "compare": txn(compares=[pb.Compare(key=b"new", exists=True)], then=steps([b"new"], LARGE)),
+    "keys": txn(then=steps(named(b"b", 101), b"")),
+}
+
+
+@pytest.mark.parametrize("case", WITHOUT_EFFECT)
+def test_a_write_without_effect_evicts_nothing(case):
+    """It is late, its condition fails, or it has more keys than the namespace may hold."""
+    replica = leader("adaptive")
+    store(replica, named(b"a", 100))
+    if case == "keys":
+        replica.shard.want_policy(Policy(100 * SIZE, limit=Size(0, 100)))
+        settle(replica)
+    commit(replica, WITHOUT_EFFECT[case])
+
+    assert held(replica) == set(named(b"a", 100))
+
+
+def test_of_writes_that_race_for_a_key_only_the_first_evicts():
+    """The second is proposed before the first is applied."""
+    replica = leader("fifo")
+    store(replica, named(b"a", 100))
+    for value in (VALUE, LARGE):
+        replica.write(put(b"b0000000", value, if_absent=True))
+        replica.turn()
+    replica.group.committed()
+
+    assert len(held(replica)) == 100
+
+
+def test_an_entry_does_not_evict_the_keys_that_it_compares_or_touches():
+    """Although they are the oldest."""
+    replica = leader("fifo")
+    store(replica, named(b"a", 100))
+    touch = pb.Operation(sequence=2, key=b"a0000001", not_after_ms=WALL_MS + 10_000, touch={"ttl_ms": 9000})
+    compares = [pb.Compare(key=b"a0000000", exists=True)]
+    commit(replica, txn(compares=compares, then=steps(named(b"b", 1))), touch)
+
+    assert held(replica) == {*named(b"a", 2), *named(b"a", 97, 3), *named(b"b", 1)}
+
+
+def test_eviction_starts_before_all_keys_are_adopted():
+    """Writes may be waiting for the room, and adopting a million keys can take minutes."""
+    state = State(Policy(5000 * SIZE))
+    for first in range(0, 5000, 500):
+        apply(state, *(operation("put", key, value=VALUE) for key in named(b"a", 500, first)))
+    replica = Replica1(policy=Policy(100 * SIZE), state=state)
+    replica.shard.want_level(EVICTION_LEVEL)
+    replica.shard.want_eviction_policy("adaptive")
+    for _ in range(3):
+        replica.turn()
+        replica.group.committed()
+
+    assert replica.shard.state.key_count <= 4000
+
+
+def test_a_search_without_victims_leaves_nothing_under_way():
+    """All keys were read, so the first search only moves them."""
+    replica = leader("lru", 5000)
+    store(replica, named(b"a", 5000), step=500)
+    read(replica, named(b"a", 5000))
+    replica.shard.want_policy(Policy(4990 * SIZE))
+    settle(replica)
+
+    assert not replica.shard._leader_tasks._evictor._under_way
+
+
+def test_a_restore_that_replaces_the_history_is_applied():
+    """The history is then shorter than before the entry."""
+    replica = leader("adaptive")
+    store(replica, named(b"a", 10))
+    restored = commands.RestoredKeys(revision=1000, stamp_ms=WALL_MS, places=[], records=[])
+    replica.shard.state.apply(commands.encode_restored(WALL_MS, restored))
+
+    assert replica.shard.state.revision == 1000
+
+
+@pytest.mark.parametrize("method", ["add", "adopt", "read", "step"])
+def test_clock_takes_over_from_a_policy_that_raises(method, monkeypatch, caplog):
+    """Every write is applied and answered, and the defect is logged once."""
+
+    def fail(*_):
+        raise ZeroDivisionError
+
+    monkeypatch.setitem(POLICIES, "broken", type("Broken", (POLICIES["lru"],), {method: fail}))
+    replica = leader("lru")
+    store(replica, named(b"a", 100))
+    replica.shard.want_eviction_policy("broken")
+    for step in range(3):
+        replica.turn(0.002)
+        read(replica, named(b"a", 100))
+        store(replica, named(b"b", 10, step * 10))
+
+    assert len(held(replica)) == 100
+    assert caplog.text.count("evicts by clock") == 1
+
+
+def test_the_largest_entry_with_the_most_victims_fits_the_log():
+    """Raft would refuse it again and again."""
+    victims = commands.Victims([bytes(limits.PLACE_BYTES_MAX)] * limits.EVICT_KEYS_MAX, [], is_all=True)
+    small = [bytes(limits.ENTRY_BYTES_MAX // limits.ENTRY_KEYS_MAX)] * limits.ENTRY_KEYS_MAX
+    for operations in ([bytes(limits.OPERATION_BYTES_MAX)], small):
+        run = commands.Run(bytes(16), 2**63, operations, "a" * 256)
+        assert len(commands.encode_batch(WALL_MS, [run], victims=victims)) <= ENTRY_BYTES_MAX
+
+
+def test_new_keys_after_many_overwrites_evict_by_the_policy():
+    """They are taken for overwrites, so their victims follow in the next entry."""
+    replica = leader("fifo", 1000)
+    store(replica, named(b"z", 10) + named(b"a", 990), step=100)
+    store(replica, named(b"a", 990) * 2, step=30)
+    store(replica, named(b"b", 10))
+    settle(replica)
+
+    assert held(replica) == {*named(b"a", 990), *named(b"b", 10)}
