@@ -1,19 +1,22 @@
 """What an eviction policy costs, against clock: `python -m bench.eviction_cost [POLICY]`.
 
-Two full namespaces of one cluster take turns, and each round gives one ratio of their rates and one of the
-nodes' CPU time for an operation. The memory of the policies is traced in this process.
+Two full namespaces of one cluster take turns at going first. Each round gives one ratio of their rates, and
+one of the CPU time for an operation on the busiest node: the policy runs only on the leader. Every load runs
+in batches and with single keys. `mixed` overwrites keys and adds one in ten, so that all are looked up.
+The memory of the policies is traced in this process.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import itertools
 import random
-import sys
 import tempfile
 import time
 import tracemalloc
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import holdfast
@@ -26,8 +29,9 @@ from bench.holdfast_side import Holdfast
 from bench.processes import CpuMeter
 from tests.integration import command_line
 
-KEYS, VALUE, BATCH, CALLERS = 50_000, b"v" * 256, 100, 4
-ROUNDS, SECONDS = 7, 0.8
+KEYS, VALUE, BATCH = 50_000, b"v" * 256, 100
+CALLERS = {BATCH: 4, 1: 32}
+LOADS = ("hits", "overwrites", "mixed", "zipf", "new_keys")
 TRACED_KEYS = 100_000
 
 
@@ -36,7 +40,7 @@ def key_of(number: int) -> bytes:
 
 
 class Loads:
-    """Each method does some operations on a full cache, and returns how many."""
+    """Each method does `count` operations on a full cache."""
 
     def __init__(self, client: holdfast.Client) -> None:
         self._client = client
@@ -46,61 +50,85 @@ class Loads:
         self._present = self._keys[: KEYS // 2]
         self._zipf = list(itertools.accumulate(1 / rank**0.9 for rank in range(1, 4 * KEYS + 1)))
 
-    async def new_keys(self) -> int:
-        await self._client.put_many({key_of(next(self._new)): VALUE for _ in range(BATCH)})
-        return BATCH
+    async def fill(self) -> None:
+        """Until keys are evicted. Then stores and reads those that hits and overwrites use."""
+        for _ in range(KEYS // 1000):
+            await self.new_keys(1000)
+        for first in range(0, len(self._present), 1000):
+            await self._put(self._present[first : first + 1000])
+            await self._get(self._present[first : first + 1000])
 
-    async def hits(self) -> int:
-        await self._client.get_many(self._random.choices(self._present, k=BATCH))
-        return BATCH
+    async def new_keys(self, count: int) -> None:
+        await self._put([self._new_key() for _ in range(count)])
 
-    async def overwrites(self) -> int:
-        await self._client.put_many(dict.fromkeys(self._random.sample(self._present, BATCH), VALUE))
-        return BATCH
+    async def hits(self, count: int) -> None:
+        await self._get(self._random.choices(self._present, k=count))
 
-    async def zipf(self, count: int = BATCH) -> int:
+    async def overwrites(self, count: int) -> None:
+        await self._put(self._random.sample(self._present, count))
+
+    async def mixed(self, count: int) -> None:
+        keys = self._random.sample(self._present, count)
+        await self._put([self._new_key() if self._random.random() < 0.1 else key for key in keys])
+
+    async def zipf(self, count: int) -> None:
         keys = self._random.choices(self._keys, cum_weights=self._zipf, k=count)
-        found = await self._client.get_many(keys)
-        if missing := {key: VALUE for key, item in zip(keys, found, strict=True) if item is None}:
-            await self._client.put_many(missing)
-        return count
+        found = await self._get(keys)
+        if missing := [key for key, item in zip(keys, found, strict=True) if item is None]:
+            await self._put(missing)
 
-    async def zipf_singly(self) -> int:
-        return await self.zipf(1)
+    def _new_key(self) -> bytes:
+        """In no order: CLOCK's hand would find ascending keys all next to each other."""
+        return key_of(4 * KEYS + next(self._new) * 2_654_435_761 % 10**11)
+
+    async def _get(self, keys: list[bytes]) -> Sequence[object]:
+        return await self._client.get_many(keys) if keys[1:] else [await self._client.get(keys[0])]
+
+    async def _put(self, keys: list[bytes]) -> None:
+        if keys[1:]:
+            await self._client.put_many(dict.fromkeys(keys, VALUE))
+        else:
+            await self._client.put(keys[0], VALUE)
 
 
-async def measure(load: Callable[[], Awaitable[int]], cpu: CpuMeter) -> tuple[float, float]:
-    """Operations a second, and the nodes' CPU seconds for each."""
+async def measure(
+    cpu: CpuMeter, seconds: float, count: int, load: Callable[[int], Awaitable[None]]
+) -> tuple[float, float]:
+    """Operations a second, and the busiest node's CPU seconds for each."""
 
     async def caller() -> int:
-        count = 0
-        while time.monotonic() < start + SECONDS:
-            count += await load()
-        return count
+        done = 0
+        while not done or time.monotonic() < start + seconds:
+            await load(count)
+            done += count
+        return done
 
     cpu.start()
     start = time.monotonic()
-    count = sum(await asyncio.gather(*(caller() for _ in range(CALLERS))))
-    return count / (time.monotonic() - start), sum(cpu.seconds().values()) / count
+    total = sum(await asyncio.gather(*(caller() for _ in range(CALLERS[count]))))
+    return total / (time.monotonic() - start), max(cpu.seconds().values()) / total
 
 
-async def compare(side: Holdfast, policy: str) -> None:
+async def compare(side: Holdfast, policy: str, rounds: int, seconds: float) -> None:
     budget = KEYS * (len(key_of(0)) + len(VALUE) + KEY_OVERHEAD_BYTES)
-    for name in (policy, "clock"):
-        create = ("namespace", "create", name, "--eviction", name, "--budget", str(budget))
+    for name, eviction in (("ours", policy), ("clock", "clock")):
+        create = ("namespace", "create", name, "--eviction", eviction, "--budget", str(budget))
         command_line.Holdfast(side.endpoints).json(*create)
-    cpu = CpuMeter(side.pids())
+    timed = partial(measure, CpuMeter(side.pids()), seconds)
     async with (
-        holdfast.connect(side.endpoints, namespace=policy, timeout_s=30) as ours,
+        holdfast.connect(side.endpoints, namespace="ours", timeout_s=30) as ours,
         holdfast.connect(side.endpoints, namespace="clock", timeout_s=30) as clock,
     ):
         both = Loads(ours), Loads(clock)
-        for loads, _ in itertools.product(both, range(KEYS // BATCH)):
-            await loads.new_keys()
-        for kind in ("hits", "overwrites", "zipf", "zipf_singly", "new_keys"):
-            rounds = [[await measure(getattr(loads, kind), cpu) for loads in both] for _ in range(ROUNDS)]
-            rate, used = (spread.of([mine[at] / other[at] for mine, other in rounds]) for at in (0, 1))
-            print(f"{kind:12} {policy} / clock: rate {rate}, CPU of the nodes {used}", flush=True)
+        for loads in both:
+            await loads.fill()
+        for kind, count in itertools.product(LOADS, CALLERS):
+            pairs = []
+            for order in itertools.islice(itertools.cycle((1, -1)), rounds):
+                pair = [await timed(count, getattr(loads, kind)) for loads in both[::order]]
+                pairs.append(pair[::order])
+            rate, used = (spread.of([mine[at] / other[at] for mine, other in pairs]) for at in (0, 1))
+            print(f"{kind:10} {count:3} at a time, {policy} / clock: rate {rate}, CPU {used}", flush=True)
 
 
 def bytes_a_key(name: str) -> float:
@@ -120,10 +148,14 @@ def bytes_a_key(name: str) -> float:
 
 
 def main() -> None:
-    policy = sys.argv[1] if sys.argv[1:] else DEFAULT
-    print(f"{policy}: {bytes_a_key(policy):.1f} bytes a key", flush=True)
+    parser = argparse.ArgumentParser(prog="python -m bench.eviction_cost", description=__doc__)
+    parser.add_argument("policy", nargs="?", default=DEFAULT, choices=POLICIES)
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--seconds", type=float, default=0.6, help="of each side in a round")
+    options = parser.parse_args()
+    print(f"{options.policy}: {bytes_a_key(options.policy):.1f} bytes a key", flush=True)
     with tempfile.TemporaryDirectory() as folder, Bench(Path(folder)).ours() as side:
-        asyncio.run(compare(side, policy))
+        asyncio.run(compare(side, options.policy, options.rounds, options.seconds))
 
 
 if __name__ == "__main__":
