@@ -281,7 +281,7 @@ class State:
             parts: Sequence[Sequence[Op | DecodeError] | Columns]
             parts = decoded if decoded is not None else commands.read_writes(entry, opened.runs, opened.units)
             results = [self._apply_run(run, ops) for run, ops in zip(opened.runs, parts, strict=True)]
-            if victims is not None:
+            if victims is not None and victims.after:
                 eviction.evict_named(space, victims.after)
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)

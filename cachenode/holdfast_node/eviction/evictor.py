@@ -101,6 +101,11 @@ class Evictor:
         """Whether more keys must go than the entries under way will evict."""
         return self._state.over_budget(self._more_bytes, self._more_keys)
 
+    @property
+    def is_overwriting(self) -> bool:
+        """Whether the shard has not grown for many writes, so that no victims are expected."""
+        return self._overwrites >= _OVERWRITES_MIN
+
     def adopt(self) -> bool:
         """Introduces some of the shard's keys to the policy. False: it knows them all."""
         state, policy = self._state, self.policy
@@ -139,20 +144,12 @@ class Evictor:
 
     def choose(self, runs: Iterable[Sequence[Op]], stamp_ms: int) -> Choice:
         """The victims for an entry with these writes. Pass the result to `settle` when it has an outcome."""
-        state = self._state
         sizes, named = self._expected(runs, stamp_ms)
-        before = self._more_bytes, self._more_keys
-        total = sum(sizes.values())
-        spare_bytes, spare_keys = state.byte_count // 8, state.key_count // 8
-        victims = _NO_VICTIMS
-        if not state.over_budget(before[0] + total + spare_bytes, before[1] + len(sizes) + spare_keys):
-            self._more_bytes += total  # they fit easily even if all keys are new, so none is looked up
-            self._more_keys += len(sizes)
-        elif self.is_behind or not self._expects_overwrites(total):
-            victims = self._make_room(sizes, named)
+        more_bytes, more_keys, total = self._more_bytes, self._more_keys, sum(sizes.values())
+        victims = _NO_VICTIMS if self._expects_overwrites(total) else self._make_room(sizes, total, named)
         self._writing.update(sizes)
         self._under_way += 1
-        return Choice(victims, sizes, self._more_bytes - before[0], self._more_keys - before[1])
+        return Choice(victims, sizes, self._more_bytes - more_bytes, self._more_keys - more_keys)
 
     def settle(self, choice: Choice) -> None:
         """An entry was applied, or has failed."""
@@ -209,13 +206,18 @@ class Evictor:
     def _expects_overwrites(self, total_bytes: int) -> bool:
         """Whether writes of this size need not be looked up. Never under a namespace's limit."""
         return (
-            self._overwrites >= _OVERWRITES_MIN
+            self.is_overwriting
             and (self._under_way + 1) * total_bytes * _UNCHECKED_SHARE <= self._state.byte_count
             and not any(self._state.policy.limit)
+            and not self.is_behind
         )
 
-    def _make_room(self, sizes: dict[bytes, int], named: list[bytes]) -> Victims:
+    def _make_room(self, sizes: dict[bytes, int], total: int, named: list[bytes]) -> Victims:
         state, policy, writing, leaving = self._state, self.policy, self._writing, self._leaving
+        most_bytes, most_keys = self._more_bytes + total, self._more_keys + len(sizes)
+        if not state.over_budget(most_bytes + state.byte_count // 8, most_keys + state.key_count // 8):
+            self._more_bytes, self._more_keys = most_bytes, most_keys
+            return _NO_VICTIMS  # they fit easily even if all keys are new, so none is looked up
         pairs = zip(sizes.items(), state.sizes_of(sizes), strict=True)
         changed = [(key, size, stored) for (key, size), stored in pairs if size != stored or key in leaving]
         is_behind = self.is_behind
@@ -223,7 +225,8 @@ class Evictor:
             return _NO_VICTIMS
         # Keys are adopted faster than they are evicted.
         for _ in range(_STEPS_WHEN_BEHIND if is_behind else 1 + len(changed) // 64):
-            self.adopt()
+            if not self.adopt():
+                break
         search = _Search({*sizes, *named})
         # New keys that are victims exceed the budget until their entry ends, and may do so only a little.
         lent = 0

@@ -73,6 +73,8 @@ NEAR_BYTES, NEAR_KEYS = 4 * limits.MIB, 4096
 HITS_MAX, HITS_EVERY = 512, 0.005
 # The pause between the steps in which an evictor adopts keys. It grows while the node is busy.
 ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
+# How often to check whether an evictor that knows all keys is still needed.
+REVIEW_EVERY = 0.1
 _NEVER = float("inf")
 _POLICY, _EXPIRE, _EVICT, _TOUCH, _LEVEL = "policy", "expire", "evict", "touch", "level"
 
@@ -94,6 +96,7 @@ class LeaderTasks:
         self._hits: list[bytes] = []  # the samples for an evictor
         self._hits_sent_at = 0.0
         self._adopt_at = _NEVER
+        self._review_at = 0.0
         self._leading_since = 0.0
         self._steered = False
         # The earliest times for the next step of each task, and for any entry after one of ours has failed.
@@ -235,7 +238,8 @@ class LeaderTasks:
         return choice.victims, settle
 
     def _choose(self, evictor: Evictor, runs: Sequence[Sequence[Op]]) -> Choice | None:
-        self._pass_hits()
+        if not evictor.is_overwriting or len(evictor.overwritten) >= HITS_MAX or not runs:
+            self._pass_hits()
         return self._guarded(evictor, evictor.choose, runs, self.stamps.estimate(self._clock.monotonic()))
 
     def _guarded(self, evictor: Evictor, method: Callable[..., _T], *arguments: Any) -> _T | None:
@@ -261,13 +265,17 @@ class LeaderTasks:
 
     def _set_evictor(self, evictor: Evictor | None) -> None:
         self._evictor = evictor
-        self._shard.state.on_changes = evictor and partial(self._guarded, evictor, evictor.follow)
+        self._shard.state.on_changes = (
+            None if evictor is None else partial(self._guarded, evictor, evictor.follow)
+        )
         self._adopt_at = _NEVER
 
     def _keep_evictor(self, now: float) -> None:
         """Starts, replaces or ends the evictor, and lets it adopt keys."""
         evictor, shard = self._evictor, self._shard
         if evictor is None and not shard.eviction_policy:
+            return
+        if evictor is not None and evictor.name == shard.eviction_policy and now < self._review_at:
             return
         if shard.state.sealed is not None:  # the Seal may be lifted
             self._adopt_at = _NEVER
@@ -281,6 +289,7 @@ class LeaderTasks:
         if now >= self._adopt_at or self._adopt_at == _NEVER:
             pause = min(max(ADOPT_PAUSE_MIN, 2 * (now - self._adopt_at)), ADOPT_PAUSE_MAX)
             self._adopt_at = now + pause if self._guarded(evictor, evictor.adopt) else _NEVER
+        self._review_at = now + REVIEW_EVERY if self._adopt_at == _NEVER else now
 
     def _evict(self, now: float) -> None:
         """Evicts without a write. Also while keys are being adopted: writes may wait for the room."""
