@@ -176,6 +176,7 @@ class NodeParts:
             )
             for name, space in self._core.namespaces.items()
         }
+        namespaces.forget_replaced(self._core.metadata.map)
         namespaces.follow(settings, self._clock.monotonic())
         for shard in self._core.local_replicas.shards.values():
             shard.traffic = namespaces.of(shard.entry.namespace)

@@ -17,6 +17,7 @@ from holdfast import Reason
 from holdfast.v1 import access_pb2, backup_pb2, placement_pb2, recovery_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
+from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from tests.integration.prefix_client import PrefixClient
 from tests.integration.secured_cluster import secured
@@ -275,6 +276,20 @@ def test_all_other_methods_and_pages(cluster, caller):
     token = cluster.tokens.get(caller, "")
     page = 200 if caller in ("observer", "saver") else 403 if token and MAY[caller] is not None else 401
     assert [cluster.nodes[2].ask(path, token)[0] for path in ("/metrics", "/healthz")] == [page, 200]
+
+
+def test_figures_name_other_nodes_only_to_monitors(cluster):
+    """A tenant sees the node that it asks, and the one with its replica."""
+    cluster.run("namespace create quiet --replicas 1")
+    metadata = [("authorization", f"Bearer {cluster.user('tenant', 'read -n quiet')}")]
+    cluster.settle()
+    request = placement_pb2.GetNamespaceFiguresRequest(name="quiet")
+    with cluster.nodes[1].channel() as channel:
+        ask = PlacementStub(channel).GetNamespaceFigures
+        of_tenant = ask(request, metadata=metadata, timeout=30).nodes
+        of_admin = ask(request, metadata=[("authorization", f"Bearer {cluster.token}")], timeout=30).nodes
+
+    assert (len(of_tenant) <= 2, len(of_admin)) == (True, 4)
 
 
 def test_a_refusal_does_not_show_what_exists(cluster):

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from holdfast.errors import Reason
+from holdfast.shardmap import ShardMap
 
 from holdfast_node.limits import MIB
 from holdfast_node.monitoring.histogram import Histogram
@@ -70,14 +71,16 @@ class NamespaceTraffic(Counts):
     Attributes:
         marks: the counts at the last few calls of `Namespaces.mark`, each with its monotonic time.
         settings: those under which the sample was taken.
+        sample_free_at: the monotonic time from which the sample may be copied again.
     """
 
-    __slots__ = ("marks", "sample", "settings")
+    __slots__ = ("marks", "sample", "sample_free_at", "settings")
 
     def __init__(self, now: float = 0.0) -> None:
         super().__init__()
         self.marks = deque([(now, Counts())], maxlen=_MARKS)
         self.sample = ReadSample()
+        self.sample_free_at = 0.0
         self.settings: object = None
 
     def refused(self, reason: int, field: str, count: int = 1) -> None:
@@ -93,10 +96,21 @@ class Namespaces:
     def __init__(self) -> None:
         self.by_name: dict[str, NamespaceTraffic] = {}
         self._unknown = NamespaceTraffic()
+        self._map = ShardMap(0, ())
 
     def of(self, name: str) -> NamespaceTraffic:
         """The counters of a namespace. Those of an unknown one are never shown."""
         return self.by_name.get(name, self._unknown)
+
+    def forget_replaced(self, shard_map: ShardMap) -> None:
+        """Forgets namespaces that may have been deleted and created again, in epochs that this node missed.
+
+        They have none of their former groups. Call it before `follow`.
+        """
+        earlier, self._map = self._map, shard_map
+        if shard_map.epoch > earlier.epoch + 1:
+            kept = {shard.namespace for shard in shard_map.shards if earlier.group(shard.group)}
+            self.by_name = {name: traffic for name, traffic in self.by_name.items() if name in kept}
 
     def follow(self, settings: Mapping[str, object], now: float) -> None:
         """Adds the namespaces that are new, and forgets those that are not named.

@@ -1,6 +1,7 @@
 """GetNamespaceFigures and GetReadSample: what each node knows about the use of a namespace.
 
 The node that is asked asks the others. So a tenant needs neither the list of nodes nor a way to reach them.
+It learns only of nodes that hold or have served its namespace.
 """
 
 from __future__ import annotations
@@ -8,9 +9,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
+from holdfast_node.limits import MIB
 from holdfast_node.monitoring.histogram import SECONDS
 from holdfast_node.monitoring.namespace_traffic import Counts, NamespaceTraffic
 from holdfast_node.monitoring.read_sample import Chunk, ReadSample
@@ -24,6 +26,8 @@ from holdfast_node.requests.methods import Handler
 FIGURES_S: Final = 1.2
 """How long another node may take. The command line waits 2 s for all of them."""
 SAMPLE_S: Final = 10.0
+SAMPLE_BYTES_A_SECOND: Final = 4 * MIB
+"""What a node copies of the sample of one namespace, after a burst of one second."""
 
 
 class UsageCalls:
@@ -50,6 +54,10 @@ class UsageCalls:
         others = () if call.is_forwarded else self._core.addresses.peers_of(context.node)
         found = await asyncio.gather(*(self._figures_of(node, request, call) for node in others))
         nodes = sorted([own, *found], key=lambda figures: figures.node)
+        if others and not call.caller.grants("Placement/GetNamespaceFigures").may_monitor:
+            shards = [shard for shard in context.routing.map.shards if shard.namespace == request.name]
+            known = {context.node, *(replica.node for shard in shards for replica in shard.replicas)}
+            nodes = [figures for figures in nodes if figures.node in known or _has_counts(figures.total)]
         return pb.GetNamespaceFiguresResponse(nodes=nodes, latency_bounds_s=SECONDS)
 
     async def _figures_of(self, node: int, request: Any, call: Call) -> Any:
@@ -62,7 +70,14 @@ class UsageCalls:
     async def _get_sample(self, request: pb.GetReadSampleRequest, call: Call) -> Any:
         if request.node not in (0, self._context.node) and not call.is_forwarded:
             return await self._ask(request.node, "GetReadSample", request, call, SAMPLE_S)
-        return sample_message(self._traffic_of(request.name).sample)
+        traffic, now = self._traffic_of(request.name), self._context.now()
+        if now < traffic.sample_free_at:
+            wait_ms = 1 + int(1000 * (traffic.sample_free_at - now))
+            message = f"the sample of {request.name} was read just now: ask again in {wait_ms} ms"
+            raise error(Reason.BUSY, message, retry_after_ms=wait_ms)
+        copying_s = traffic.sample.size_bytes / SAMPLE_BYTES_A_SECOND
+        traffic.sample_free_at = max(traffic.sample_free_at, now - 1) + copying_s
+        return sample_message(traffic.sample)
 
     async def _ask(self, node: int, method: str, request: Any, call: Call, timeout_s: float) -> Any:
         if not (address := self._context.address_of(node)):
@@ -75,6 +90,10 @@ class UsageCalls:
         if (traffic := self._context.traffic.namespaces.by_name.get(name)) is None:
             raise self._context.routing.unknown_namespace(name[:80])
         return traffic
+
+
+def _has_counts(counts: pb.NamespaceCounts) -> bool:
+    return bool(counts.refusals) or any(counts.reads) or any(counts.writes)
 
 
 def _counts_message(counts: Counts) -> pb.NamespaceCounts:

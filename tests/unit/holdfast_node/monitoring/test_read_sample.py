@@ -5,7 +5,10 @@ from __future__ import annotations
 from types import SimpleNamespace
 from zlib import crc32
 
+import pytest
 from holdfast.errors import Reason
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard, ShardMap
 from holdfast_node.cache.op import DELETE, GET, PUT, TXN, Op, Transaction
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.monitoring import namespace_traffic, read_sample
@@ -73,6 +76,20 @@ def test_the_oldest_chunks_of_a_node_go_first(monkeypatch) -> None:
     namespaces.mark(5.0)
 
     assert [len(traffic.sample.chunks) for traffic in namespaces.by_name.values()] == [4, 1]
+
+
+@pytest.mark.parametrize(("epoch", "group", "is_kept"), [(3, 8, False), (2, 8, True), (3, 7, True)])
+def test_a_namespace_that_was_created_again_unseen_starts_afresh(
+    epoch: int, group: int, is_kept: bool
+) -> None:
+    """It may have another owner. One that has only moved keeps its counters and its sample."""
+    namespaces, seen = namespace_traffic.Namespaces(), []
+    for at, number in ((1, 7), (epoch, group)):
+        namespaces.forget_replaced(ShardMap(at, [Shard("shop", KeyRange(b"", b""), number, at, (), 0)]))
+        namespaces.follow({"shop": 1}, 0.0)
+        seen.append(namespaces.of("shop"))
+
+    assert (seen[0] is seen[1]) == is_kept
 
 
 def test_new_settings_start_a_new_sample() -> None:
