@@ -160,7 +160,11 @@ class SliceHolder:
         if growth <= self._room(unit, granted) or self._has_given_up:
             return False
         if claim.ordered in (None, shard.state.granted()[unit]):  # otherwise the new slice is on its way
-            if claim.full_until and (largest <= granted or not shard.state.policy.eviction.evicts):
+            # The namespace may have been full only for a larger write than this one.
+            fits_limit = growth <= self._room(unit, self._limit[unit] - claim.others)
+            if claim.full_until and (
+                largest <= granted if shard.state.policy.eviction.evicts else not fits_limit
+            ):
                 return False
             if not claim.needed:
                 self.report_soon()
