@@ -106,14 +106,14 @@ EVICTION_BUGS = (
     ),
     Bug(
         "limit-for-each-shard",
-        "A slice that a shard gets is rounded up to the whole limit of its namespace.",
+        "Every shard takes the whole limit of its namespace as its slice.",
         _LIMITS,
-        "Writes to several shards of a namespace with a limit.",
+        "A namespace with a limit has several shards.",
         (
             Edit(
                 "holdfast_node.cache.policy",
                 "        granted = Size(*map(min, sizes, self.limit))\n",
-                "        granted = Size(*(most if size else 0 for size, most in zip(sizes, self.limit)))\n",
+                "        granted = self.limit\n",
             ),
         ),
     ),
