@@ -79,9 +79,12 @@ class Queues:
     def set_but_lowest_bit(self, keys: Iterable[bytes], even: int) -> None:
         """As `set`, but each key keeps the lowest bit of its number."""
         packed = self._number.pack(even), self._number.pack(even + 1)
-        for group, at in map(self._find, keys):
-            if at >= 0:
-                group[at + _NUMBER_AT : at + self._width] = packed[group[at + _NUMBER_AT] & 1]
+        groups, mask, width = self._groups, self._mask, self._width
+        for hashed in map(hash, keys):
+            group = groups[hashed & mask]
+            at = group.find(_packed(hashed & _HASH_MASK))
+            if not at % width:
+                group[at + _NUMBER_AT : at + width] = packed[group[at + _NUMBER_AT] & 1]
 
     def resize(self, key: bytes, size: int) -> None:
         """Changes the size of a key, if it is known."""
