@@ -29,8 +29,8 @@ from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, NO_REVISION, PUT,
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
 
-# A policy takes about 0.4 us to note a use. It notes this many a second, and more while keys are evicted:
-# all of them up to a hit ratio of 94 %.
+# A policy takes about 0.4 us to note a use. It notes this many reads and this many overwrites a second.
+# While keys are evicted it notes more reads: all of them up to a hit ratio of 94 %.
 USES_A_SECOND, USES_AN_EVICTION = 20_000, 16
 # Unused allowance is kept for a burst of this size, and of two uses of every key.
 USES_A_BURST, USES_A_KEY = 20_000, 2
@@ -49,7 +49,8 @@ _NO_VICTIMS = Victims([], [], is_all=True)
 class Sampler:
     """Bounds the time that a replica spends on noting which keys are used."""
 
-    def __init__(self) -> None:
+    def __init__(self, uses_an_eviction: int = USES_AN_EVICTION) -> None:
+        self._uses_an_eviction = uses_an_eviction
         self._spent = 0.0
         self._at = 0.0
         self._evicted = 0
@@ -57,7 +58,7 @@ class Sampler:
     def sample(self, keys: list[bytes], state: State, now: float) -> list[bytes]:
         """All keys if the allowance permits. Otherwise repeated keys are left out first."""
         evicted = state.removals()[0]
-        earned = (now - self._at) * USES_A_SECOND + max(0, evicted - self._evicted) * USES_AN_EVICTION
+        earned = (now - self._at) * USES_A_SECOND + max(0, evicted - self._evicted) * self._uses_an_eviction
         self._spent, self._at, self._evicted = max(0.0, self._spent - earned), now, evicted
         allowed = max(0, int(USES_A_BURST + USES_A_KEY * state.key_count - self._spent))
         if len(keys) > allowed:
@@ -218,8 +219,8 @@ class Evictor:
         if not state.over_budget(most_bytes + state.byte_count // 8, most_keys + state.key_count // 8):
             self._more_bytes, self._more_keys = most_bytes, most_keys
             return _NO_VICTIMS  # they fit easily even if all keys are new, so none is looked up
-        pairs = zip(sizes.items(), state.sizes_of(sizes), strict=True)
-        changed = [(key, size, stored) for (key, size), stored in pairs if size != stored or key in leaving]
+        rows = zip(sizes, sizes.values(), state.sizes_of(sizes), strict=True)
+        changed = [row for row in rows if row[1] != row[2] or row[0] in leaving]
         is_behind = self.is_behind
         if not changed and not is_behind:
             return _NO_VICTIMS

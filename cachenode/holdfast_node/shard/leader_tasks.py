@@ -92,7 +92,7 @@ class LeaderTasks:
         self._samples: dict[bytes, None] = {}
         self._evictor: Evictor | None = None
         self._failed_policy = ""
-        self._sampler = Sampler()
+        self._hit_sampler, self._overwrite_sampler = Sampler(), Sampler(uses_an_eviction=0)
         self._hits: list[bytes] = []  # the samples for an evictor
         self._hits_sent_at = 0.0
         self._adopt_at = _NEVER
@@ -325,12 +325,14 @@ class LeaderTasks:
         evictor, state, now = self._evictor, self._shard.state, self._clock.monotonic()
         if evictor is not None and evictor.overwritten:
             self._guarded(
-                evictor, evictor.policy.overwrite, self._sampler.sample(evictor.overwritten, state, now)
+                evictor,
+                evictor.policy.overwrite,
+                self._overwrite_sampler.sample(evictor.overwritten, state, now),
             )
             evictor.overwritten = []
         if not self._hits:
             return
-        keys, self._hits = self._sampler.sample(self._hits, state, now), []
+        keys, self._hits = self._hit_sampler.sample(self._hits, state, now), []
         if evictor is not None:
             self._guarded(evictor, evictor.policy.read, keys)
         else:

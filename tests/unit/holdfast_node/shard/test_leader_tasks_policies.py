@@ -373,3 +373,15 @@ def test_new_keys_after_many_overwrites_evict_by_the_policy():
     settle(replica)
 
     assert held(replica) == {*named(b"a", 990), *named(b"b", 10)}
+
+
+def test_overwrites_do_not_use_up_the_samples_of_reads(monkeypatch):
+    """A flood of writes would hide which keys are read."""
+    monkeypatch.setattr(evictor, "USES_A_SECOND", 0)
+    monkeypatch.setattr(evictor, "USES_A_BURST", 0)
+    replica = leader("lru")
+    store(replica, named(b"a", 100) + named(b"a", 80, 20) * 4)
+    read(replica, named(b"a", 1))
+    store(replica, named(b"b", 10))
+
+    assert b"a0000000" in held(replica)
