@@ -39,6 +39,8 @@ TRACES = {
     "shifting": keys_of(zipf(LENGTH // 2) + zipf(LENGTH // 2, first=10_000)),
     "scans": keys_of(n for at in range(1, 6) for n in (*zipf(1200, 500), *range(at * 1000, at * 1000 + 800))),
     "loop": keys_of(number % 500 for number in range(LENGTH)),
+    "long loop": keys_of(number % 1000 for number in range(LENGTH)),
+    "new loop": keys_of(number * 2 // LENGTH * 1000 + number % 360 for number in range(LENGTH)),
 }
 
 
@@ -71,7 +73,16 @@ def test_a_policy_hits_as_its_textbook_version_does(name, trace):
 
 
 @pytest.mark.parametrize(
-    ("trace", "gain"), [("zipf", 3), ("recent", -1), ("shifting", 2), ("scans", 5), ("loop", 65)]
+    ("trace", "gain"),
+    [
+        ("zipf", 3),
+        ("recent", -1),
+        ("shifting", 2),
+        ("scans", 5),
+        ("loop", 65),
+        ("long loop", 25),
+        ("new loop", -7.2),  # two more passes are missed
+    ],
 )
 def test_the_default_beats_lru_unless_only_recency_counts(trace, gain):
     """And there it loses less than a point."""
