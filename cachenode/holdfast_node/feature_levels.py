@@ -33,7 +33,7 @@ FEATURES: Final = {
         "the placement group has five replicas if there are five nodes",
         "limits for namespaces",
         "eviction policies other than clock",
-        "a merge during a switch to noevict keeps all keys",
+        "a switch to noevict cannot be undone by a merge or by a node that has missed it",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""

@@ -174,7 +174,7 @@ PROFILES["reshape"] = Profile(
 )  # fmt: skip
 PROFILES["eviction"] = Profile(
     {"kill": 2, "power": 2, "isolate": 3, "stall": 1, "pause": 1, "slow-disk": 4, "transfer": 5,
-     "snapshot": 3},
+     "snapshot": 3, "cut": 2},
     Workload(think_seconds=0.04, reads=0.35, ttls=0.05, patience_seconds=(0.8, 2.0, 4.0)),
     seconds=3.0,
     groups=(1, 2),

@@ -15,12 +15,12 @@ state.py checks that the source is sealed.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.sessions import Sessions
-from holdfast_node.feature_levels import EVICTION_LEVEL
 
 
 def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
@@ -49,9 +49,9 @@ def joined(
     whole.revision = max(space.revision for space in spaces)
     whole.stamp_ms = max(space.stamp_ms for space in spaces)
     whole.level = max(space.level for space in spaces)
-    if whole.level >= EVICTION_LEVEL and not all(space.policy.eviction.evicts for space in spaces):
-        # A source may have been sealed before it learned that its namespace no longer evicts.
-        whole.policy = whole.policy._replace(eviction=Eviction.NOEVICT)
+    newest = max((space.policy for space in spaces), key=attrgetter("epoch"))
+    if newest.epoch:  # a source may have been sealed before it learned that its namespace no longer evicts
+        whole.policy = whole.policy._replace(eviction=newest.eviction, epoch=newest.epoch)
     whole.hand = spaces[0].hand
     shifts = [whole.stamp_ms - space.stamp_ms for space in spaces]
     for space, shift_ms in zip(spaces, shifts, strict=True):

@@ -55,6 +55,7 @@ class Policy(NamedTuple):
         history_events, history_bytes: bounds of the events kept for watchers. The oldest are dropped first.
         limit: for all shards of the namespace together; 0: none.
         slice: this shard's part of each limit that is set (slices/). The budget is not above it.
+        epoch: of the metadata from which `eviction` is. A policy of an earlier epoch cannot replace it.
     """
 
     budget_bytes: int = BUDGET_BYTES_DEFAULT
@@ -63,6 +64,7 @@ class Policy(NamedTuple):
     history_bytes: int = HISTORY_BYTES_DEFAULT
     limit: Size = NO_SIZE
     slice: Size = NO_SIZE
+    epoch: int = 0
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
         """The policy with a slice of these sizes, within the limits, and this budget, within the slice."""

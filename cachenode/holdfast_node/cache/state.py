@@ -340,7 +340,8 @@ class State:
             space.level = max(space.level, entry.level)
         else:
             assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
-            space.policy = entry.policy
+            if entry.policy.epoch >= space.policy.epoch:
+                space.policy = entry.policy
 
     def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> list[OpResult]:
         stamp_ms = self._space.stamp_ms

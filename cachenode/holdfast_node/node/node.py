@@ -246,7 +246,8 @@ class NodeCore:
         if space is None:
             return None
         limit = Size(space.limits.bytes, space.limits.keys)  # a limit on bytes takes the place of the budget
-        return Policy(limit.bytes or space.budget_bytes, Eviction(space.eviction), limit=limit)
+        budget_bytes = limit.bytes or space.budget_bytes
+        return Policy(budget_bytes, Eviction(space.eviction), limit=limit, epoch=self.epoch)
 
     # ---- where the placement group is ------------------------------------------------------------------
 

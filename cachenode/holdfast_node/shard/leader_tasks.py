@@ -118,8 +118,8 @@ class LeaderTasks:
 
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed."""
-        if policy != self._policy:
-            self._policy = policy
+        before, self._policy = self._policy, policy
+        if before is None or policy is None or policy != before._replace(epoch=policy.epoch):
             if policy is not None:
                 self._shard.slices.want_limit(policy.limit)
             self._request_turn_at(self._clock.monotonic())
@@ -127,8 +127,16 @@ class LeaderTasks:
     def wanted_policy(self) -> Policy:
         """The policy that the state should have now."""
         shard = self._shard
-        policy = self._policy or shard.state.policy
-        return wanted_policy(policy, shard.memory_bound, shard.slices.sizes())
+        return wanted_policy(self._configured(), shard.memory_bound, shard.slices.sizes())
+
+    def _configured(self) -> Policy:
+        """The namespace's policy. The state's if that is newer: this node may have missed `--noevict`."""
+        state, policy = self._shard.state, self._policy
+        if policy is None or policy.epoch < state.policy.epoch:
+            return state.policy
+        if policy.eviction is state.policy.eviction or state.level < EVICTION_LEVEL:
+            return policy._replace(epoch=state.policy.epoch)
+        return policy
 
     def holding_policy(self, done: ProposalDone) -> ProposalDone:
         """Proposes no policy until the result is called: it would undo the slice that a restore grows."""
@@ -356,7 +364,7 @@ class LeaderTasks:
         state = self._shard.state
         self._keep_evictor(now)
         if now >= self._retry_at:
-            self._shard.slices.follow((self._policy or state.policy).limit)
+            self._shard.slices.follow(self._configured().limit)
             policy = self.wanted_policy()
             if policy != state.policy and state.sealed is None and not self._policy_holds:
                 self._propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)

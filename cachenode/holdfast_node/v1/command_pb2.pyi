@@ -245,6 +245,7 @@ class Policy(_message.Message):
     LIMIT_KEYS_FIELD_NUMBER: _builtins.int
     SLICE_BYTES_FIELD_NUMBER: _builtins.int
     SLICE_KEYS_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
     budget_bytes: _builtins.int
     """Maximum size of all keys, each counted as len(key) + len(value) + 64. Required, >= 1."""
     eviction: Global___Eviction.ValueType
@@ -257,6 +258,8 @@ class Policy(_message.Message):
     slice_bytes: _builtins.int
     """Level 4. This shard's slice of each limit that is set; it may be 0. budget_bytes is not above the slice, or 1."""
     slice_keys: _builtins.int
+    epoch: _builtins.int
+    """Level 4. The epoch of the metadata that last changed `eviction`. An entry with a lower one has no effect."""
     def __init__(
         self,
         *,
@@ -268,10 +271,11 @@ class Policy(_message.Message):
         limit_keys: _builtins.int = ...,
         slice_bytes: _builtins.int = ...,
         slice_keys: _builtins.int = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

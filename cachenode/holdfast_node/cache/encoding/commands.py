@@ -186,7 +186,7 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     problem = policy.problem()
     if problem:
         raise ValueError(problem)
-    version = SLICED_VERSION if any(policy.limit) else VERSION
+    version = SLICED_VERSION if any(policy.limit) or policy.epoch else VERSION
     return _CONTAINER.pack(SET_POLICY, version, stamp_ms) + policy_message(policy).SerializeToString()
 
 
@@ -257,6 +257,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         limit_keys=policy.limit.keys,
         slice_bytes=policy.slice.bytes,
         slice_keys=policy.slice.keys,
+        epoch=policy.epoch,
     )
 
 
@@ -269,6 +270,7 @@ def policy_of(message: stored.Policy) -> Policy:
         message.history_bytes,
         Size(message.limit_bytes, message.limit_keys),
         Size(message.slice_bytes, message.slice_keys),
+        message.epoch,
     )
     problem = policy.problem()
     if problem:

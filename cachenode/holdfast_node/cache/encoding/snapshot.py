@@ -202,6 +202,8 @@ class Image:
             digest.update(b"level %d" % self.level)
         if any(self.policy.limit):
             digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
+        if self.policy.epoch:
+            digest.update(b"epoch %d" % self.policy.epoch)
         for records in self._buckets_read():
             for part in _digest_parts(records):
                 digest.update(part)

@@ -73,15 +73,23 @@ def test_a_split_divides_the_slice_and_a_merge_adds_it_up(limit):
     assert holding(0, limit, limit).digest() != holding(0, limit, Size()).digest()
 
 
-@pytest.mark.parametrize(("level", "eviction"), [(3, Eviction.CLOCK), (4, Eviction.NOEVICT)])
-def test_a_merge_does_not_evict_if_one_source_has_stopped(level, eviction):
+@pytest.mark.parametrize(("epoch", "eviction"), [(0, Eviction.CLOCK), (7, Eviction.NOEVICT)])
+def test_a_merge_does_not_evict_if_one_source_has_stopped(epoch, eviction):
     """The other may be sealed before it learns of the switch. Older releases take the first policy."""
-    sources = [State(Policy()), State(Policy(eviction=Eviction.NOEVICT))]
+    sources = [State(Policy()), State(Policy(eviction=Eviction.NOEVICT, epoch=epoch))]
     for source in sources:
-        source.apply(commands.encode_level(STAMP, level))
         source.apply(commands.encode_seal(STAMP, Seal(1, False, (Target(12, b"", b"", (1,)),), ())))
 
     assert State.joined(sources, [10, 11], sources[0].policy).policy.eviction is eviction
+
+
+def test_a_policy_of_an_earlier_epoch_has_no_effect():
+    """Its leader had not yet applied the switch to noevict."""
+    state, newer = State(), Policy(eviction=Eviction.NOEVICT, epoch=7)
+    for policy in (newer, Policy(budget_bytes=1000)):
+        state.apply(commands.encode_policy(STAMP, policy))
+
+    assert state.policy == newer
 
 
 @pytest.mark.parametrize("limit", LIMITS)

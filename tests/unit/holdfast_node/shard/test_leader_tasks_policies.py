@@ -118,6 +118,18 @@ def test_victims_of_a_failed_entry_return_to_the_policy():
     assert held(replica) == set(named(b"c", 100, 10))
 
 
+def test_a_leader_with_old_metadata_does_not_undo_noevict():
+    """It was cut off from the placement group. Newer metadata may let the shard evict again."""
+    replica, seen = leader("lru"), []
+    for eviction, epoch in ((Eviction.NOEVICT, 7), (Eviction.CLOCK, 6), (Eviction.CLOCK, 8)):
+        replica.shard.want_policy(Policy(100 * SIZE, eviction, epoch=epoch))
+        replica.turn()
+        replica.group.committed()
+        seen.append(replica.shard.state.policy.eviction)
+
+    assert seen == [Eviction.NOEVICT, Eviction.NOEVICT, Eviction.CLOCK]
+
+
 def test_victims_under_way_stay_if_the_shard_has_stopped_evicting():
     """The policy's entry is ahead of theirs in the log."""
     replica = leader("lru")
