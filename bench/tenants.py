@@ -1,8 +1,9 @@
 """How a neighbour moves the latency of a tenant, and how well limits hold: `python -m bench.tenants`.
 
 Two equal clusters run on this machine. A victim, an SDK client, puts at a steady rate into both at the same
-time. A neighbour floods one of them, in turns. So both sides bear the same load of the machine at the same
-moments, and the difference is what sharing a node costs. The neighbours ignore every refusal:
+time. A neighbour floods one of them, in turns, and sends the other as much as the flooded one admits. So both
+do the same work at the same moments, and the difference is what the flood costs. With --idle the other has no
+neighbour, and the difference includes the admitted work. The neighbours ignore every refusal:
 - frames: flood.py, an open loop, at ten times the limit or at more than a node can take;
 - sdk, stubs: closed loops of many callers, through the SDK or as plain unary calls.
 """
@@ -49,6 +50,8 @@ UNARY_LIMIT = 1000
 KEYS = 1000
 SETTLE_S = 0.7
 SUM_S = 10.0
+TRIAL_S = 3.0
+"""Of the run that finds out how much a flooded cluster admits."""
 
 
 async def neighbour(kind: str, asked: Asked) -> None:
@@ -58,7 +61,11 @@ async def neighbour(kind: str, asked: Asked) -> None:
     async def caller(key: bytes, end: float) -> None:
         nonlocal good
         request = pb.PutRequest(key=pb.Key(namespace=asked.namespace, key=key), put=pb.Put(value=value))
+        due = time.perf_counter()
         while time.perf_counter() < end:
+            if asked.rate:
+                due += random.expovariate(asked.rate / CALLERS[kind])
+                await asyncio.sleep(due - time.perf_counter())
             try:
                 await (client.put(key, value) if kind == "sdk" else stub.Put(request, timeout=5))
                 good += 1
@@ -80,7 +87,7 @@ async def neighbour(kind: str, asked: Asked) -> None:
 
 
 async def victim(
-    sides: list[tuple[str, str]], seconds: float, begin: Callable[[], None]
+    sides: list[tuple[str, str]], seconds: float, begin: Callable[[], object]
 ) -> tuple[list[list[float]], int]:
     """Puts at random moments. sides: endpoints and namespace. Returns their latencies, and the errors."""
     took: list[list[float]] = [[] for _ in sides]
@@ -111,17 +118,21 @@ async def victim(
     return took, errors
 
 
-def flood(kind: str, asked: Asked, meanwhile: Callable[[Callable[[], None]], Any]) -> tuple[float, Any]:
-    """The admitted rate, and the result of `meanwhile`, which is given the function that starts."""
+def flood(
+    kind: str, asked: list[Asked], meanwhile: Callable[[Callable[[], object]], Any]
+) -> tuple[list[float], Any]:
+    """The admitted rates, and the result of `meanwhile`, which is given the function that starts."""
     program = ["bench.flood"] if kind == "frames" else ["bench.tenants", "--as-neighbour", kind]
-    generator = Generator([sys.executable, "-m", *program, asked.text()], os.environ)
+    generators = [Generator([sys.executable, "-m", *program, each.text()], os.environ) for each in asked]
     try:
-        generator.expect("warm")
-        result = meanwhile(generator.go)
-        said = generator.expect("measured")
+        for generator in generators:
+            generator.expect("warm")
+        result = meanwhile(lambda: [generator.go() for generator in generators])
+        said = [generator.expect("measured") for generator in generators]
     finally:
-        generator.close()
-    return said["good"] / said["seconds"], result
+        for generator in generators:
+            generator.close()
+    return [each["good"] / each["seconds"] for each in said], result
 
 
 class Trial:
@@ -155,7 +166,7 @@ class Trial:
     def alone(self, namespace: str) -> float:
         """The rate of a closed loop, once all other namespaces are inactive."""
         wait(ACTIVE_S + 1)
-        return flood("frames", Asked(self.leader(namespace), 0, 2, 5000, namespace), lambda go: go())[0]
+        return flood("frames", [Asked(self.leader(namespace), 0, 2, 5000, namespace)], lambda go: go())[0][0]
 
     async def unary_sum(self, nodes: int) -> float:
         """The puts a second of 60 callers that ignore refusals, spread over this many nodes."""
@@ -180,22 +191,34 @@ class Trial:
 def compare(trials: list[Trial], kind: str, size: int, is_limited: bool, options: argparse.Namespace) -> None:
     """Prints the victim's latency in the quiet cluster and in the flooded one."""
     namespace = f"limited-{size}" if is_limited else "free"
-    rate = 10 * LIMITS[size] if is_limited else FLOOD_PER_S[size]
+    rate = 0 if kind in CALLERS else 10 * LIMITS[size] if is_limited else FLOOD_PER_S[size]
     sides = [trial.victim_of(namespace, is_apart=options.apart) for trial in trials]
     calm: list[float] = []
     loud: list[float] = []
-    errors, admitted = 0, 0.0
+    errors, admitted = 0, [0.0, 0.0]
+
+    def run(rates: dict[int, float], seconds: float) -> tuple[list[float], Any]:
+        asked = [
+            Asked(trials[side].leader(namespace), each, seconds, 5000, namespace, size, KEYS)
+            for side, each in rates.items()
+        ]
+        return flood(kind, asked, lambda go: uvloop.run(victim(sides, seconds, go)))
+
+    modest = 0.0 if options.idle else run({0: rate, 1: rate}, TRIAL_S)[0][0]
+    modest = min(modest, LIMITS[size]) if is_limited else modest
     for side in (0, 1) * options.pairs:
-        asked = Asked(trials[side].leader(namespace), rate, options.seconds, 5000, namespace, size, KEYS)
-        got, (took, failed) = flood(kind, asked, lambda go: uvloop.run(victim(sides, options.seconds, go)))
+        got, (took, failed) = run({side: rate} | ({1 - side: modest} if modest else {}), options.seconds)
         loud += took[side]
         calm += took[1 - side]
-        errors, admitted = errors + failed, admitted + got / (2 * options.pairs)
+        errors += failed
+        for at, each in enumerate(got):
+            admitted[at] += each / (2 * options.pairs)
     (calm_50, calm_99), (loud_50, loud_99) = (
         [1e3 * percentiles.at(sorted(samples), point) for point in (50, 99)] for samples in (calm, loud)
     )
     print(
-        f"{kind:6} {size:5} B {'limited' if is_limited else 'free':7} admitted {admitted:6.0f}/s"
+        f"{kind:6} {size:5} B {'limited' if is_limited else 'free':7}"
+        f" admitted {admitted[1]:5.0f} -> {admitted[0]:5.0f}/s"
         f"  p50 {calm_50:5.2f} -> {loud_50:5.2f} ms  p99 {calm_99:6.2f} -> {loud_99:6.2f} ms"
         f" {100 * (loud_99 / calm_99 - 1):+4.0f} %  {len(loud)} samples, {errors} errors",
         flush=True,
@@ -219,6 +242,7 @@ def main() -> None:
     parser.add_argument("--values", nargs="+", type=int, choices=list(LIMITS), default=list(LIMITS))
     parser.add_argument("--modes", nargs="+", choices=("limited", "free"), default=("limited", "free"))
     parser.add_argument("--apart", action="store_true", help="another node leads the victim's shard")
+    parser.add_argument("--idle", action="store_true", help="the other cluster has no neighbour")
     parser.add_argument("--pairs", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=9, help="of each half of a pair")
     parser.add_argument("--limits", action="store_true", help="instead: what limits cost, and how they hold")

@@ -397,7 +397,7 @@ def test_a_command_after_the_seal_is_forwarded() -> None:
     """The sealed group has refused it, so the next group can carry it out."""
     moved = Refusal(Reason.NOT_LEADER, "the placement group has moved")
     replica = SimpleNamespace(
-        state=None, propose=lambda _, done: done(moved), barrier=lambda _, done: done(7)
+        state=SimpleNamespace(level=0), propose=lambda _, done: done(moved), barrier=lambda _, done: done(7)
     )
     sealed = SimpleNamespace(leads=True, replica=replica, loads=lambda: None)
     peer = Peer(1)
