@@ -1,6 +1,6 @@
 """What an eviction policy costs, against clock: `python -m bench.eviction_cost [POLICY]`.
 
-Two full namespaces of one cluster take turns at going first. Each round gives one ratio of their rates, and
+Two clusters with a full namespace take turns at going first. Each round gives one ratio of their rates, and
 one of the CPU time for an operation on the busiest node: the policy runs only on the leader. Every load runs
 in batches and with single keys. `mixed` overwrites keys and adds one in ten, so that all are looked up.
 The memory of the policies is traced in this process.
@@ -16,7 +16,7 @@ import tempfile
 import time
 import tracemalloc
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from contextlib import ExitStack
 from pathlib import Path
 
 import holdfast
@@ -109,23 +109,26 @@ async def measure(
     return total / (time.monotonic() - start), max(cpu.seconds().values()) / total
 
 
-async def compare(side: Holdfast, policy: str, rounds: int, seconds: float) -> None:
+async def compare(sides: Sequence[Holdfast], policy: str, rounds: int, seconds: float) -> None:
     budget = KEYS * (len(key_of(0)) + len(VALUE) + KEY_OVERHEAD_BYTES)
-    for name, eviction in (("ours", policy), ("clock", "clock")):
-        create = ("namespace", "create", name, "--eviction", eviction, "--budget", str(budget))
-        command_line.Holdfast(side.endpoints).json(*create)
-    timed = partial(measure, CpuMeter(side.pids()), seconds)
+    for side, eviction in zip(sides, (policy, "clock"), strict=True):
+        run = command_line.Holdfast(side.endpoints).json
+        run("plan", "pause", "--all")  # or the load would split one side
+        run("namespace", "create", "full", "--eviction", eviction, "--budget", str(budget))
     async with (
-        holdfast.connect(side.endpoints, namespace="ours", timeout_s=30) as ours,
-        holdfast.connect(side.endpoints, namespace="clock", timeout_s=30) as clock,
+        holdfast.connect(sides[0].endpoints, namespace="full", timeout_s=30) as ours,
+        holdfast.connect(sides[1].endpoints, namespace="full", timeout_s=30) as clock,
     ):
         both = Loads(ours), Loads(clock)
+        meters = {loads: CpuMeter(side.pids()) for loads, side in zip(both, sides, strict=True)}
         for loads in both:
             await loads.fill()
         for kind, count in itertools.product(LOADS, CALLERS):
             pairs = []
             for order in itertools.islice(itertools.cycle((1, -1)), rounds):
-                pair = [await timed(count, getattr(loads, kind)) for loads in both[::order]]
+                pair = [
+                    await measure(meters[each], seconds, count, getattr(each, kind)) for each in both[::order]
+                ]
                 pairs.append(pair[::order])
             rate, used = (spread.of([mine[at] / other[at] for mine, other in pairs]) for at in (0, 1))
             print(f"{kind:10} {count:3} at a time, {policy} / clock: rate {rate}, CPU {used}", flush=True)
@@ -154,8 +157,10 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.6, help="of each side in a round")
     options = parser.parse_args()
     print(f"{options.policy}: {bytes_a_key(options.policy):.1f} bytes a key", flush=True)
-    with tempfile.TemporaryDirectory() as folder, Bench(Path(folder)).ours() as side:
-        asyncio.run(compare(side, options.policy, options.rounds, options.seconds))
+    with ExitStack() as stack:
+        homes = [Path(stack.enter_context(tempfile.TemporaryDirectory())) for _ in range(2)]
+        sides = [stack.enter_context(Bench(home).ours()) for home in homes]
+        asyncio.run(compare(sides, options.policy, options.rounds, options.seconds))
 
 
 if __name__ == "__main__":

@@ -83,6 +83,8 @@ async def neighbour(kind: str, asked: Asked) -> None:
         end = time.perf_counter() + asked.seconds
         callers = [asyncio.create_task(caller(b"%d" % (n % KEYS), end)) for n in range(CALLERS[kind])]
         await asyncio.wait(callers, timeout=asked.seconds)
+        for task in callers:
+            task.cancel()
         say({"event": "measured", "good": good, "seconds": asked.seconds})
 
 

@@ -40,6 +40,8 @@ IN_PROGRESS_COST: Final = 8 * PIECE_COST
 GIVING_WAY_COST: Final = 2 * PIECE_COST
 GIVING_WAY_COST_PER_S: Final = 40_000
 """What a queue that gives way may have in progress, and may start in a second."""
+READ_SHARE: Final = 0.25
+"""Of a write's cost, for that rate: a read needs no sync, and no work of the followers."""
 STUCK_FACTOR: Final = 4
 STUCK_S_MIN, STUCK_S_MAX = 0.02, 0.2
 """A piece is stuck if it takes this many times as long as the quick ones, within these bounds.
@@ -292,7 +294,8 @@ class Queue:
         cost = piece.cost + CALL_COST * work.calls
         # One piece can be saved up, so small requests that arrive together do not wait for each other.
         saved_s = PIECE_COST / GIVING_WAY_COST_PER_S
-        paced_until = max(self._paced_until, now - saved_s) + cost / GIVING_WAY_COST_PER_S
+        paced_cost = cost - reads * (1 - READ_SHARE)
+        paced_until = max(self._paced_until, now - saved_s) + paced_cost / GIVING_WAY_COST_PER_S
         self._paced_until = min(paced_until, now + PAUSE_S_MAX)
         work.start(piece)
         return cost

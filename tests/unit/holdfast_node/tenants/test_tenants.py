@@ -267,6 +267,18 @@ async def test_a_flood_gives_way_to_light_traffic_while_it_lasts(case):
 
 
 @simulated
+async def test_reads_give_way_less_than_writes():
+    """They cost a node less."""
+    cluster = Cluster()
+    cluster.load(0, per_s=50, name="b")
+    await asyncio.sleep(0.6)
+    cluster.load(0, callers=4, count=1024, kind=GET)
+    await asyncio.sleep(0.1)
+
+    assert await cluster.rate(0.5) > 1.5 * GIVING_WAY_COST_PER_S
+
+
+@simulated
 async def test_a_flood_of_deletes_is_bounded_and_stops_no_renewal():
     """Renewals go ahead of what waits."""
     cluster = Cluster(operations_per_s=10)
