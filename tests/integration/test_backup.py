@@ -95,17 +95,22 @@ def content_of(cluster, namespace, timeout_s=30):
 
 
 def test_a_namespace_with_keys_is_not_overwritten(cluster):
-    """It can be restored beside itself. A watch of the empty target is told that it cannot continue."""
+    """It can be restored beside itself. The empty target keeps its limits, and its watch cannot continue."""
     assert "is not empty" in command(cluster, f"backup restore {cluster.backup}", 3)["error"]
-    command(cluster, "namespace create beside")
+    command(cluster, "namespace create beside --max-keys 2 --max-rate 1M")
+    restore = f"backup restore {cluster.backup} -n default --as beside"
+    assert "max-keys 2" in command(cluster, restore, 3)["error"]
+    command(cluster, "namespace set beside --max-keys none --max-bytes 1GiB")
     with holdfast.connect_blocking(cluster.endpoints, namespace="beside", timeout_s=30) as client:
         with client.watch(prefix="", or_snapshot=True) as first:
             assert [first.next().kind, first.next().kind][1] is MarkKind.CAUGHT_UP
         with client.watch(prefix="", from_=first.points) as watch:
-            command(cluster, f"backup restore {cluster.backup} -n default --as beside")
+            assert "gets from the backup: eviction clock" in command(cluster, restore)["notes"][-1]
             with pytest.raises(holdfast.RefusedError, match="COMPACTED"):
                 watch.next()
         assert content(client) == KEYS
+    beside = command(cluster, "namespace show beside")
+    assert (beside["max_bytes"], beside["max_operations_per_s"]) == (1 << 30, 1_000_000)
 
 
 def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):

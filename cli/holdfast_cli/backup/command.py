@@ -234,7 +234,7 @@ def restore_backup(
             options, folder, names, other_cluster=other_cluster, users=users, dry_run=dry_run
         )
         found = run(work, continues="" if dry_run else restore.UNFINISHED)
-        text = _restored(found)
+        text = "\n".join([*found["notes"], _restored(found)])
     if options.is_json:
         print_json(found)
     else:

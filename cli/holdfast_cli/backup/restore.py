@@ -22,7 +22,7 @@ from holdfast.keys import KeyRange
 from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
 
-from holdfast_cli.backup import rights
+from holdfast_cli.backup import limits, rights
 from holdfast_cli.backup.client import BackupClient, as_temporary
 from holdfast_cli.backup.manifest import Manifest, pieces
 from holdfast_cli.backup.store import Folder
@@ -91,6 +91,7 @@ async def restore(
             )
         steps = _Steps(client, known)
         await steps.check_empty(names.values())
+        notes = [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
         keys = sum(len(records.places) for name in names for records, _ in work.records(name))
         if not dry_run:
             await steps.run(work)
@@ -100,8 +101,18 @@ async def restore(
         "whole_cluster": known.restore.whole_cluster, "users": users, "dry_run": dry_run,
         "rights_enabled": saved.access_enabled or known.catalog.access_enabled,
         "incarnation": summary.incarnation, "created_ms": summary.created_ms, "user_count": summary.users,
-        "access_settings": sorted(each.name for each in work.settings),
+        "access_settings": sorted(each.name for each in work.settings), "notes": notes,
     }  # fmt: skip
+
+
+def _keep_limits(work: _Work, present: pb.Catalog) -> list[str]:
+    """Applies `limits.keep_own` to each target that exists."""
+    targets = {namespace.name: namespace for namespace in present.namespaces}
+    notes = []
+    for saved in work.manifest.catalog.namespaces:
+        if (target := targets.get(work.names.get(saved.name, ""))) is not None:
+            notes += limits.keep_own(saved, target, (records for records, _ in work.records(saved.name)))
+    return notes
 
 
 async def abort(options: Options) -> list[str]:

@@ -1,0 +1,55 @@
+"""What a restore does with the limits and the eviction of a namespace that already exists.
+
+Invariant: a limit that an operator has set stays, and no restored key is evicted for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from holdfast.errors import Reason, error
+from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.placement_pb2 import Namespace
+from holdfast_node.cache.keyspace.bucket import counted_bytes
+
+from holdfast_cli.output import size_text
+from holdfast_cli.placement.messages import eviction_name, with_defaults
+from holdfast_cli.placement.namespace_limits import limit_texts
+
+
+def keep_own(saved: Namespace, target: Namespace, records: Iterable[pb.Records]) -> list[str]:
+    """Gives the namespace of a backup the limits that its target has. Returns what to tell the operator.
+
+    Raises HoldfastError if the records do not fit these limits.
+    """
+    kept = Namespace(limits=target.limits)
+    for field, value in target.limits.ListFields():
+        if value == getattr(saved.limits, field.name):
+            kept.limits.ClearField(field.name)  # type: ignore[arg-type]
+    if kept.limits.bytes or kept.limits.keys:
+        _check_fit(target.name, kept, records)
+    saved.limits.MergeFrom(kept.limits)
+    notes = [f"namespace {target.name} keeps its {text}" for text in limit_texts(kept)]
+    before, after = _settings(target), _settings(saved)
+    if brought := [text for text in after if text not in before]:
+        notes.append(f"namespace {target.name} gets from the backup: {', '.join(brought)}")
+    return notes
+
+
+def _settings(namespace: Namespace) -> list[str]:
+    eviction, budget = eviction_name(with_defaults(namespace)), size_text(namespace.budget_bytes)
+    return [f"eviction {eviction}", f"budget {budget}", *limit_texts(namespace)]
+
+
+def _check_fit(name: str, kept: Namespace, records: Iterable[pb.Records]) -> None:
+    keys = size_bytes = 0
+    for some in records:
+        keys += len(some.places)
+        size_bytes += sum(map(counted_bytes, some.places, some.records))
+    if 0 < kept.limits.bytes < size_bytes or 0 < kept.limits.keys < keys:
+        raise error(
+            Reason.CONDITION_FAILED,
+            f"the backup has {keys} keys of {size_text(size_bytes)} for namespace {name}, which has"
+            f" {', '.join(limit_texts(kept))}: raise the limit with `holdfast namespace set`, or delete the"
+            " namespace first",
+        )
