@@ -22,6 +22,7 @@ POLICIES = ("split-by-size", "split-by-load", "merge", "balance", "replace", "dr
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(?:i?b?)|b|bytes?)?\Z", re.IGNORECASE)
 _COUNT = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKMG]?)\Z")
 _ZERO = re.compile(r"0+(?:\.0+)?\s*[a-z]*\Z", re.IGNORECASE)
+_BITS = re.compile(r"[KMGT]i?b")
 _HASH = re.compile(r"[0-9a-fA-F]{1,16}\Z")
 _POWERS = {"k": 1, "m": 2, "g": 3, "t": 4}
 
@@ -125,6 +126,12 @@ def _size_with_unit(text: str) -> int:
     return _size(text)
 
 
+def _bandwidth(text: str) -> int:
+    if _BITS.search(text):
+        raise ValueError(f"{text!r} could mean bits or bytes: write bytes, such as 10MiB")
+    return _size_with_unit(text)
+
+
 def _count(text: str) -> int:
     """500, 20k, 1.5M, 1G. k, M and G are powers of 1000."""
     found = _COUNT.match(text.strip())
@@ -184,7 +191,7 @@ BYTES = Parsed("size", _size)
 SIZE_LIMIT = Parsed("size", lambda text: _limit(text, _size_with_unit))
 COUNT_LIMIT = Parsed("count", lambda text: _limit(text, _count))
 RATE_LIMIT = Parsed("count", lambda text: COUNT_LIMIT.parse(text.removesuffix("/s")))
-BANDWIDTH_LIMIT = Parsed("size", lambda text: SIZE_LIMIT.parse(text.removesuffix("/s")))
+BANDWIDTH_LIMIT = Parsed("size", lambda text: _limit(text.removesuffix("/s"), _bandwidth))
 HASH_BOUND = Parsed("hex", _hash_bound)
 NODE_IDS = Parsed("ids", _node_ids)
 LABEL = Parsed("name=value", _label)

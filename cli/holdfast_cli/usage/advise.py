@@ -30,6 +30,8 @@ MISSES_MIN: Final = 0.05
 DOUBT: Final = 0.03
 """A simulation of the present size that is further from the measured ratio gets a warning."""
 _OPTIONS: Final = {"budget_bytes": "--budget", "max_bytes": "--max-bytes", "max_keys": "--max-keys"}
+_LEAST: Final = {"budget_bytes": 1 << 20, "max_bytes": 1024, "max_keys": 1}
+"""What a cluster accepts."""
 
 
 @click.argument("name")
@@ -43,12 +45,12 @@ def advise(options: Options, name: str) -> None:
     namespace, samples, unanswered = ask_placement(options, lambda placement: _fetch(placement, name))
     room_bytes, setting, size = _bound(namespace)
     evicts = namespace.eviction != namespace.EVICTION_NOEVICT
-    is_limited = setting != "budget_bytes" and namespace.bytes and not namespace.uncounted_shards
-    limit = (room_bytes, min(1.0, namespace.bytes / room_bytes)) if is_limited else ()
+    used = None if namespace.uncounted_shards or not room_bytes else min(1.0, namespace.bytes / room_bytes)
+    limit = (room_bytes, used) if used and setting != "budget_bytes" else ()
     found = simulation.predict(samples, eviction_name(namespace), *limit)
     ratios = found.ratios if evicts else {}
     advice = (
-        advice_of(found, setting, size)
+        advice_of(found, setting, size, used)
         if evicts
         else "This namespace never evicts keys, so its size does not change its hit ratio."
     )
@@ -73,18 +75,18 @@ def advise(options: Options, name: str) -> None:
 async def _fetch(placement: PlacementClient, name: str) -> tuple[Namespace, list[Any], list[dict[str, Any]]]:
     """The namespace, the samples of the nodes, and the nodes that gave none."""
     namespace = await placement.namespace(name)
-    samples, unanswered = [], []
+    samples, unanswered, last_failure = [], [], None
     for node in (await placement.ask("GetNamespaceFigures", name=name)).nodes:
         problem = node.problem
         if not problem:
             try:
                 samples.append(await placement.read_sample(name, node.node))
             except HoldfastError as failure:
-                problem = failure.message
+                problem, last_failure = failure.message, failure
         if problem:
             unanswered.append({"node": node.node, "problem": problem})
     if not samples:
-        raise CommandError(f"no node gave its sample: {unanswered[0]['problem']}")
+        raise last_failure or CommandError(f"no node gave its sample: {unanswered[0]['problem']}")
     return namespace, samples, unanswered
 
 
@@ -119,8 +121,8 @@ def _print_ratios(found: Prediction, setting: str, size: int) -> None:
         note("warning: the simulation misses the measured ratio, so all predictions are uncertain")
 
 
-def advice_of(found: Prediction, setting: str, size: int) -> str:
-    """One sentence."""
+def advice_of(found: Prediction, setting: str, size: int, used: float | None) -> str:
+    """One sentence. used: the share of its size that the namespace fills, if that is known."""
     if not found.ratios:
         return (
             f"Too few reads for advice: the sample has {found.sampled_reads} and needs {found.reads_needed},"
@@ -138,6 +140,10 @@ def advice_of(found: Prediction, setting: str, size: int) -> str:
                 f"{change('Raising', factor)} would add {100 * gain:.1f} points"
                 f" and avoid {100 * gain / (1 - present):.0f} % of the misses."
             )
-    if (loss := present - found.ratios[0.5]) < noticeable:
-        return f"{change('Lowering', 0.5)} would save memory and keep about the same hit ratio."
-    return f"The size fits: half of it would lose {100 * loss:.1f} points, and more would add little."
+    if (loss := present - found.ratios[0.5]) >= noticeable:
+        return f"The size fits: half of it would lose {100 * loss:.1f} points, and more would add little."
+    if used is not None and used <= 0.5:
+        return "The cache is at most half full, so its size does not limit its hit ratio."
+    if size // 2 < _LEAST[setting]:
+        return "The size fits: more would add little."
+    return f"{change('Lowering', 0.5)} would save memory and keep about the same hit ratio."

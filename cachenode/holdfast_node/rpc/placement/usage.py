@@ -64,8 +64,10 @@ class UsageCalls:
         try:
             return (await self._ask(node, "GetNamespaceFigures", request, call, FIGURES_S)).nodes[0]
         except HoldfastError as problem:
-            why = "runs a release without these figures" if problem.field == "method" else problem.message
-            return pb.NodeFigures(node=node, problem=why if self._context.is_connected(node) else "is down")
+            why = "it runs a release without these figures" if problem.field == "method" else problem.message
+            return pb.NodeFigures(
+                node=node, problem=why if self._context.is_connected(node) else "it is down"
+            )
 
     async def _get_sample(self, request: pb.GetReadSampleRequest, call: Call) -> Any:
         if request.node not in (0, self._context.node) and not call.is_forwarded:

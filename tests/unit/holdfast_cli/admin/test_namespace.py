@@ -136,6 +136,7 @@ def test_limits_are_sent_in_their_units_and_none_removes_one():
         ("--max-keys", "0", "write none"), ("--max-rate", "0/s", "write none"),
         ("--max-bytes", "100", "has no unit"), ("--max-bandwidth", "100", "has no unit"),
         ("--max-keys", "1.5", "whole number"), ("--max-keys", "10GiB", "not a count"),
+        ("--max-bandwidth", "100Mb/s", "bits or bytes"), ("--max-bandwidth", "1 Gb", "bits or bytes"),
         ("--max-watches", "-1", "not a count"), ("--max-bytes", "", "not a size"),
     ],
 )  # fmt: skip

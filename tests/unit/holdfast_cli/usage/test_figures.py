@@ -19,7 +19,7 @@ FIGURES = pb.GetNamespaceFiguresResponse(
             "earlier_ms_ago": 10_000,
         },
         {"node": 2, "total": {"reads": [0, 200, 0], "hits": 50, "misses": 150}, "earlier_ms_ago": 5000},
-        {"node": 3, "problem": "is down"},
+        {"node": 3, "problem": "it is down"},
     ],
 )
 
@@ -45,7 +45,7 @@ def test_the_figures_are_sums_over_the_nodes():
     )
     assert (recent["reads_per_s"], recent["hit_ratio"], recent["read_p50_ms"]) == (50, 0.4, 1.5)
     assert recent["refusals_by_cause"] == {"limits.operations_per_s": 2}
-    assert found["unanswered"] == [{"node": 3, "problem": "is down"}]
+    assert found["unanswered"] == [{"node": 3, "problem": "it is down"}]
     rows = [" ".join(line.split()) for line in text.stdout.splitlines()]
     assert {"budget 512 B 2.0 KiB 25 %", "max-rate 50 100 50 %", "hit ratio 40.0 % 62.5 %"} <= set(rows)
 
