@@ -178,6 +178,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "Policy.limit_keys": (6, 4),
     "Policy.slice_bytes": (7, 4),
     "Policy.slice_keys": (8, 4),
+    "Policy.epoch": (9, 4),
     "Chunk.head": (1, 11),
     "Chunk.records": (2, 11),
     "Chunk.sessions": (3, 11),
