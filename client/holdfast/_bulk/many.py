@@ -5,6 +5,8 @@ Invariants:
 - All operations end by one deadline. If the caller has set no timeout for the whole list, every answer moves
   the deadline: a slow machine gets more time, but a cluster that does not answer is still reported in time.
   A read that has waited too long behind others is then sent again.
+- An operation that a limit of the namespace has refused is sent again when it is the first in line, unless a
+  later write has its key. So a list runs at the limit, although all in flight together may need too long.
 - No operation remains in flight after `run_all` ends. If the caller cancels it, all unfinished operations are
   cancelled.
 """
@@ -22,7 +24,7 @@ from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import key_bytes, value_bytes
 from holdfast._shared.protocol.wire import Kind, size_of
-from holdfast._shared.retry import is_final, may_pass
+from holdfast._shared.retry import is_final, is_of_limit, may_pass
 from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError, error
 from holdfast.types import Outcome, PutResult, Reading
 
@@ -31,6 +33,7 @@ Items = Mapping[str, str | bytes] | Mapping[bytes, str | bytes] | Iterable[tuple
 
 IN_FLIGHT_MAX: Final = 1024  # eight full frames; more would only wait in the client
 IN_FLIGHT_BYTES_MAX: Final = 1 << 24  # a few frames of large values, so that none waits long to be sent
+LIMIT_WAIT_SHARE: Final = 0.5  # of the time left; the session can then pause for as long as a refusal asks
 
 
 def keys_of(keys: Iterable[str | bytes]) -> list[bytes]:
@@ -117,12 +120,14 @@ async def run_all(
             if extend_deadline:
                 deadline = loop.time() + timeout_s
         except HoldfastError as failure:
-            ran_out = loop.time() >= deadlines[len(outcomes)]  # it may report an earlier failure
+            at, now = len(outcomes), loop.time()
+            ran_out = now >= deadlines[at]  # it may report an earlier failure
             is_late = failure.reason is Reason.DEADLINE or (ran_out and may_pass(failure.reason))
-            if level != WRITE and extend_deadline and is_late and loop.time() < deadline:
-                # Others were answered since: the node is busy with large values.
-                key, kind = operations[len(outcomes)]
-                deadlines[len(outcomes)] = deadline
+            # Others were answered since: the node is busy with large values.
+            is_overtaken = level != WRITE and extend_deadline and is_late and now < deadline
+            if is_overtaken or _waits_for_limit(failure, operations, at, level, deadline - now):
+                key, kind = operations[at]
+                deadlines[at] = deadline
                 in_flight[0] = _submit(backend, namespace, key, kind, level, deadline - loop.time())
                 return
             outcomes.append(failure)
@@ -147,6 +152,18 @@ async def run_all(
             if not call.cancel() and not call.cancelled():
                 call.exception()  # mark it as retrieved, or asyncio would log it
     return _results(outcomes, has_effect=level == WRITE)
+
+
+def _waits_for_limit(
+    failure: HoldfastError, operations: Sequence[tuple[bytes, Kind]], at: int, level: int, left_s: float
+) -> bool:
+    """Whether a limit has refused this operation for less than the time left, and it would undo no other."""
+    if failure.outcome is not Outcome.REFUSED or not is_of_limit(failure):
+        return False
+    later = operations[at + 1 : at + IN_FLIGHT_MAX] if level == WRITE else ()
+    return failure.retry_after_ms < 1000 * LIMIT_WAIT_SHARE * left_s and all(
+        key != operations[at][0] for key, _ in later
+    )
 
 
 async def put_all(

@@ -55,6 +55,11 @@ MISTAKE_PAUSE_S: Final = 1.0  # the same after a mistake, which costs a node a h
 REENCODE_S_MIN: Final = 0.02  # with less time left, a write is not encoded again
 LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 POLICY_VALID_S: Final = 60.0
+PACED_SHARE: Final = 0.2
+"""After this part of its time, a call of a list that a limit refuses goes back to the list, which repeats it.
+
+If all of them kept trying, the node would answer ever more slowly, and writes would end as unknown.
+"""
 _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level}
 
 
@@ -367,7 +372,12 @@ class Session:
         if not self.streams.ready() and (gone := replaced(self.token, self.router.nodes)):
             self._fail(call, gone)
             return
-        decision = call.failures.failed(failure, self._loop.time(), self._random.random(), **facts)
+        now = self._loop.time()
+        has_waited = now - call.started > PACED_SHARE * (call.deadline - call.started)
+        if call.paced and has_waited and retry.is_of_limit(failure) and not call.in_doubt:
+            self._fail(call, failure)
+            return
+        decision = call.failures.failed(failure, now, self._random.random(), **facts)
         if isinstance(decision, retry.GiveUp):
             self._fail(call, call.failures.error())
             return

@@ -2,15 +2,18 @@
 
 import asyncio
 
+import holdfast
 import pytest
 from holdfast import Outcome, PutResult, Reason, Served, SomeFailedError
 from holdfast._bulk import many
+from holdfast._session import session
 from holdfast._shared.protocol import wire
 from holdfast.errors import error
 from holdfast.testing import FakeClient
 from holdfast.types import Level
 
 from tests import counted_time
+from tests.unit.holdfast.scripted_node import ScriptedCluster, refusal
 
 SERVED = Served(Level.LINEARIZABLE, 1, 1, None)
 
@@ -263,3 +266,51 @@ def test_the_whole_is_refused_only_if_each_call_was(outcomes, outcome):
     with pytest.raises(SomeFailedError) as caught:
         asyncio.run(run())
     assert caught.value.outcome is outcome
+
+
+@pytest.mark.parametrize(
+    ("keys", "after_ms", "outcome", "failed"),
+    [
+        ("ab", 100, Outcome.REFUSED, 0),
+        ("ab", 60_000, Outcome.REFUSED, 1),
+        ("ab", 100, Outcome.UNKNOWN, 1),
+        ("aa", 100, Outcome.REFUSED, 1),
+    ],
+)
+def test_a_list_runs_at_the_limit_of_its_namespace(keys, after_ms, outcome, failed):
+    """What waited too long behind the others is sent again, if there is time and it can undo no write."""
+
+    async def run():
+        async with FakeClient() as client:
+            busy = error(
+                Reason.BUSY,
+                "at its limit",
+                field="limits.bytes_per_s",
+                outcome=outcome,
+                retry_after_ms=after_ms,
+            )
+            client.fail_next("put", busy)
+            try:
+                return await client.put_many([(key, "1") for key in keys], timeout_s=30)
+            except SomeFailedError as some:
+                return some.outcomes
+
+    assert sum(not isinstance(each, PutResult) for each in asyncio.run(run())) == failed
+
+
+def test_the_session_leaves_throttled_calls_to_their_list(monkeypatch):
+    """If all of them tried until their deadline, their last attempts would end as unknown."""
+    monkeypatch.setattr(session, "PACED_SHARE", 0)
+    sequences = []
+
+    def script(operation):
+        sequences.append(operation.sequence)
+        return refusal(Reason.BUSY, field="limits.bytes_per_s") if len(sequences) == 1 else None
+
+    async def run():
+        async with ScriptedCluster() as cluster, holdfast.connect(cluster.endpoints, timeout_s=30) as client:
+            cluster.nodes[0].script = script
+            await client.put_many({"a": "1"})
+
+    asyncio.run(run())
+    assert len(set(sequences)) == 2
