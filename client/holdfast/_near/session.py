@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from holdfast._bulk.many import reading
-from holdfast._near.entries import Entries, Entry
+from holdfast._near.entries import ENTRY_BYTES, Entries, Entry
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._session.call import WRITE, Answer, Call
 from holdfast._session.session import Session
@@ -41,6 +41,10 @@ CHORES_S: Final = 2.0
 TOUCH_BYTES: Final = (
     256 << 10
 )  # read again at each round of chores, so that nodes do not evict them as unused
+TOUCH_S: Final = 0.2
+"""The timeout of such a read. It is too short for a retry after a limit of the namespace has refused it."""
+TOUCH_CUT, TOUCH_GROWTH = 8, 1.25
+"""A round after a failed read reads an eighth as much. Each other round reads a quarter more."""
 _ALL: Final = b""  # stands for all keys while a range is being deleted
 
 
@@ -86,6 +90,8 @@ class NearSession(Session):
         self._loads: dict[bytes, _Load] = {}
         self._writing: Counter[bytes] = Counter()
         self._hot_until: dict[bytes, float] = {}
+        self._touch_bytes: float = TOUCH_BYTES
+        self._is_throttled = False
 
     def start(self, endpoints: Sequence[str], source: str = "") -> None:
         super().start(endpoints, source)
@@ -216,15 +222,22 @@ class NearSession(Session):
                 self._watches[prefix] = _Changes(driver, self._namespace, prefix, self._forget)
 
     def _touch(self) -> None:
-        now, served, room = elapsed_ms(), self.entries.served, TOUCH_BYTES
+        now, served = elapsed_ms(), self.entries.served
         hot = self._hot_until.items()
         self._hot_until = {key: now + HOT_MS if key in served else until for key, until in hot if until > now}
+        room = self._touch_bytes / TOUCH_CUT if self._is_throttled else self._touch_bytes * TOUCH_GROWTH
+        room = self._touch_bytes = min(max(room, ENTRY_BYTES), TOUCH_BYTES)
+        self._is_throttled = False
         while served and room > 0:
             key = served.pop()
             if entry := self.entries.by_key.get(key):
                 room -= entry.size
-                call = super().submit(self._namespace, key, key, wire.get(Level.ANY), Level.ANY, CHORES_S)
-                call.add_done_callback(asyncio.Future.exception)  # a failure does not matter
+                call = super().submit(self._namespace, key, key, wire.get(Level.ANY), Level.ANY, TOUCH_S)
+                call.add_done_callback(self._touched)
+
+    def _touched(self, call: asyncio.Future[Answer]) -> None:
+        """These reads count against the namespace's rates, which the program needs for its own calls."""
+        self._is_throttled |= call.exception() is not None
 
 
 def checked_prefixes(settings: NearCache) -> tuple[bytes, ...]:
