@@ -83,6 +83,8 @@ class SessionCopies(Store):
 class Sessions(SessionCopies):
     """For `cache`. There is no other copy, so reads wait for an election, and a failed write raises."""
 
+    raises_limits = True
+
     async def read(self, caller: Caller, key: bytes) -> Reading | None:
         found = await super().read(caller, key)
         return await caller.run(self._read_again(caller.cluster, key)) if found is None else found
@@ -94,7 +96,8 @@ class Sessions(SessionCopies):
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
-        if (revision := await cluster.attempt(key, put, self.limit_s, insists=True)) is None:
+        revision = await cluster.attempt(key, put, self.limit_s, insists=True, raises_limits=True)
+        if revision is None:
             raise not_saved()
         return bool(revision)
 

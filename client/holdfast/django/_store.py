@@ -33,6 +33,7 @@ class Store:
     """The keys at one prefix. A `ttl_ms` of None stands for no expiry."""
 
     insists = False  # writes wait for an election
+    raises_limits = False  # `add` raises if the namespace is full or beyond its rate
 
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
         self.prefix, self.bound_ms, self.limit_s = prefix, bound_ms, options.limit_s
@@ -62,7 +63,9 @@ class Store:
             return bool(revision)
 
         try:
-            return await cluster.attempt(key, add, self.limit_s, insists=self.insists)
+            return await cluster.attempt(
+                key, add, self.limit_s, insists=self.insists, raises_limits=self.raises_limits
+            )
         finally:
             is_abandoned = True
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.retry import is_of_limit
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
@@ -14,6 +15,12 @@ from holdfast.patterns._outages.shards import PAUSE_S, Shards, is_outage, log
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
+
+WARN_EVERY_MS: Final = 60_000
+
+
+def _names_limit(problem: HoldfastError) -> bool:
+    return problem.reason is Reason.OUT_OF_SPACE or is_of_limit(problem)
 
 
 class Cluster:
@@ -27,6 +34,7 @@ class Cluster:
         self.client = client
         self.shards = Shards(client)
         self.invalidations = Invalidations(client, self.shards)
+        self._warn_at_ms = 0.0
 
     @staticmethod
     def of(client: Client) -> Cluster:
@@ -127,7 +135,7 @@ class Cluster:
             if isinstance(problem, ConditionFailedError) or not is_outage(problem):
                 has_settled = True
                 raise
-            log.info("%r is not cached: %s", key, problem)
+            self._not_written(key, problem)
             return None
         else:
             has_settled = True
@@ -144,8 +152,12 @@ class Cluster:
         limit_s: float,
         *,
         insists: bool = False,
+        raises_limits: bool = False,
     ) -> T | None:
-        """As `write`, for locks and counters: it invalidates nothing, and may take effect late."""
+        """As `write`, for locks and counters: it invalidates nothing, and may take effect late.
+
+        raises_limits: also raise the refusal of a namespace that is full or beyond its rate.
+        """
         shards = self.shards
         if not await self._may_write(key, limit_s, insists):
             return None
@@ -155,9 +167,18 @@ class Cluster:
         try:
             return task.result() if has_ended or (insists and await shards.insist(key, task)) else None
         except HoldfastError as problem:
-            if not is_outage(problem):
+            if not is_outage(problem) or (raises_limits and _names_limit(problem)):
                 raise
+            self._not_written(key, problem)
             return None
+
+    def _not_written(self, key: bytes, problem: HoldfastError) -> None:
+        """An outage has its own warning. A limit has none, and the caller only gets False."""
+        if _names_limit(problem) and elapsed_ms() >= self._warn_at_ms:
+            self._warn_at_ms = elapsed_ms() + WARN_EVERY_MS
+            log.warning("the cache refuses writes: %s", problem)
+        else:
+            log.info("%r is not cached: %s", key, problem)
 
     async def _may_write(self, key: bytes, limit_s: float, insists: bool) -> bool:
         """Waits for an earlier invalidation of the key, which would undo the write."""

@@ -5,6 +5,9 @@ to bypass it would move its load to the database. A probe in the background ends
 waits for a shard that is known to be down. Silence counts only while the event loop runs: a process that is
 busy or suspended could not have heard an answer.
 
+A namespace beyond its rate looks the same, until the probe is refused. It stays bypassed, but callers that
+insist are not turned away: their deletes pass, and their other calls get an error that names the limit.
+
 Any thread may call `is_down` and `limit_s`. Everything else belongs to the client's event loop.
 """
 
@@ -17,6 +20,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.retry import is_of_limit
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.types import Level
@@ -71,6 +75,7 @@ class Shards:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._probes = asyncio.Semaphore(PROBES_MAX)
         self._answering: set[int] = set()  # of those that are down: in their head start
+        self._throttled: set[int] = set()  # of those that are down: a limit has refused their latest probe
         self._recent, self._recent_until_ms = 0, 0.0
         self._waiting: dict[_Silence, set[asyncio.Event]] = {}
 
@@ -167,9 +172,9 @@ class Shards:
         return task.done()
 
     def may_return_soon(self, key: bytes) -> bool:
-        """Whether the shard is up, or an election can still end its outage."""
+        """Whether the shard is up or only throttled, or an election can still end its outage."""
         group, client = self.group_of(key), self._client
-        if group not in self.down or group in self._answering:
+        if group not in self.down or group in self._answering or group in self._throttled:
             return True
         age_s = (elapsed_ms() - self.down[group].since_ms) / 1000
         return age_s < client.timeout_s and not client._backend.is_cut_off(group, age_s + NOTICED_S)
@@ -203,13 +208,23 @@ class Shards:
             except HoldfastError as problem:
                 if not is_outage(problem):
                     raise  # the next caller gets it too
+                self._note_refusal(group, problem)
                 await asyncio.sleep(PAUSE_S)
                 continue
             self._answering.add(group)
             if elapsed_ms() - since_ms > 1000 * HEAD_START_S:
                 await asyncio.sleep(HEAD_START_S)
 
+    def _note_refusal(self, group: int, problem: HoldfastError) -> None:
+        if not is_of_limit(problem):
+            self._throttled.discard(group)
+            return
+        if not self._throttled:
+            log.warning("the cache is bypassed because of a limit: %s", problem)
+        self._throttled.add(group)
+
     def _ended(self, group: int) -> None:
+        self._throttled.discard(group)
         outage = self.down.pop(group)
         if group in self._answering and not self.down:
             log.warning("the cache is in use again, after %.1f s", (elapsed_ms() - outage.since_ms) / 1000)

@@ -7,7 +7,8 @@ from django.conf import settings
 from django.contrib.sessions.backends import cache as engine
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.http import HttpRequest, HttpResponse
-from holdfast import HoldfastError
+from holdfast import HoldfastError, Reason
+from holdfast.errors import error
 from holdfast.patterns import InvalidationError
 from holdfast.patterns._outages import invalidations
 
@@ -112,3 +113,20 @@ def test_sessions_stay_when_too_many_deletes_drop_all_values(site, cache, login,
     assert (cache.get("value"), user_of(login)) == (None, "anna")
     cache.clear()
     assert user_of(login) is None
+
+
+@pytest.mark.parametrize(
+    ("reason", "field"), [(Reason.OUT_OF_SPACE, "limits.bytes"), (Reason.BUSY, "limits.bytes_per_s")]
+)
+def test_a_limit_of_the_namespace_is_named(site, cache, login, caplog, reason, field):
+    """By the error of a save or a login. Other writes only return False, so the log names it once."""
+    for method in ("put", "compare_and_set"):
+        site.client.fail_next(method, error(reason, "the limit is 1 KiB", field=field), times=3)
+    for key in (login, None):
+        session = engine.SessionStore(key)
+        session["cart"] = 1
+        with pytest.raises(HoldfastError, match="the limit is 1 KiB"):
+            session.save()
+    assert [cache.set("a", 1), cache.add("b", 1)] == [False, False]
+    warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert sum("the limit is 1 KiB" in text for text in warnings) == 1

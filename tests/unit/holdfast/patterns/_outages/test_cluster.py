@@ -308,3 +308,20 @@ def test_a_node_that_failed_before_the_outage_may_have_returned():
             return after_one, known.may_return_soon(b"k")
 
     assert asyncio.run(run()) == (True, False)
+
+
+@in_loop
+async def test_a_throttled_namespace_is_not_taken_for_a_dead_one(caplog):
+    """However long it is bypassed, its deletes are confirmed, and the log names the limit."""
+    service = Service()
+    known = Cluster.of(service.client).shards
+    busy = error(Reason.BUSY, "at its limit of 1024 bytes a second", field="limits.bytes_per_s")
+    service.client.fail_next("get", busy, times=10**6)
+    assert await service.cache.get(1) == "old"
+    await turns()
+    known.down[2] = known.down[2]._replace(since_ms=-1e9)
+    await service.cache.invalidate(1)
+    await service.cache.invalidate_all()
+    assert caplog.text.count("because of a limit: BUSY: at its limit of 1024") == 1
+    service.backend.injections["get"].clear()
+    await service.returns()
