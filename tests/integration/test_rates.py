@@ -27,6 +27,7 @@ NAMESPACES = {
     "header": "--max-bandwidth 1KiB",
     "ordered": "--max-bandwidth 1KiB",
     "locks": "--max-bandwidth 1KiB --noevict",
+    "fleet": "--max-watches 1 --noevict",
     "watched": "--max-watches 4",
 }
 
@@ -74,6 +75,7 @@ def test_a_tenant_at_its_bytes_is_told_the_limit_and_keeps_its_leases(cluster):
         renewal = [Compare.revision("lease", lease.revision)], [Step.touch("lease", ttl_ms=60_000)]
         assert (await client.txn(*renewal)).succeeded
         await client.delete("large")
+        assert (await client.txn([], [Step.delete("lease"), Step.delete("more")])).succeeded
 
     run(cluster, "narrow", act)
 
@@ -197,3 +199,15 @@ def test_watches_are_limited_over_all_nodes_but_may_resume(cluster):
         prefix.cancel()
         opened[1][0].cancel()
         eventually(lambda: not is_refused(), "a free place")
+
+
+def test_a_new_watch_of_a_device_fails_at_the_limit(cluster):
+    """It does not wait in silence."""
+
+    async def act(client):
+        async with client.devices.watch("a") as first, client.devices.watch("b") as second:
+            await anext(first)
+            with pytest.raises(BusyError, match="limit of 1 watches"):
+                await asyncio.wait_for(anext(second), 20)
+
+    run(cluster, "fleet", act)

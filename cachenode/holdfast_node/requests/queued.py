@@ -15,11 +15,15 @@ _UPKEEP: Final = {"delete": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
 
 
 def upkeep_of(operation: pb.Operation) -> Upkeep | None:
-    """A delete or a touch, also as the only step of a small transaction: locks are kept and released so."""
+    """A delete or a touch, also in a small transaction: locks are kept and released so.
+
+    A transaction may have one touch, or any number of deletes, which cost no more than that of a range.
+    """
     kind = operation.WhichOneof("kind")
     if kind == "txn":
         txn = operation.txn
-        if len(txn.then) == 1 and not txn.otherwise and len(txn.compares) <= UPKEEP_COMPARES_MAX:
+        is_simple = txn.then and not txn.otherwise and len(txn.compares) <= UPKEEP_COMPARES_MAX
+        if is_simple and (len(txn.then) == 1 or all(step.HasField("delete") for step in txn.then)):
             kind = txn.then[0].WhichOneof("kind")
     return _UPKEEP.get(kind or "")
 

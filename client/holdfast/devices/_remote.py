@@ -58,6 +58,7 @@ class RemoteDevices:
     async def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]:
         session, tried = self._session, set[str]()
         attempts: retry.Attempts | None = None  # since the last response
+        is_new = True
         while True:
             session.check_usable()
             await session.wait_for_cluster(None)
@@ -70,6 +71,7 @@ class RemoteDevices:
                 with session.streams.probing(address):
                     async for data in stream:
                         response, attempts = pb.DevicesWatchResponse.FromString(data), None
+                        is_new = False
                         tried.clear()
                         session.streams.open(address).has_served_watch = True
                         if response.point != request.since:
@@ -81,6 +83,8 @@ class RemoteDevices:
             finally:
                 stream.cancel()
             session.check_usable()
+            if is_new and failure.field == "limits.watches":  # its place may never become free
+                raise failure
             attempts = attempts or retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=False)
             decision = attempts.failed(failure, now=0.0, jitter=random.random())
             if not isinstance(decision, retry.GiveUp):
