@@ -91,20 +91,15 @@ async def run_all(
     *,
     extend_deadline: bool = False,
 ) -> list[T]:
-    """Runs operations and returns their results in order.
+    """Runs operations and returns their results in order. Raises SomeFailedError if any has failed.
 
     Args:
-        backend: executes the operations.
-        namespace: of all keys.
         operations: pairs of key and kind.
         level: of reads, or WRITE.
         timeout_s: for all operations.
         result_of: converts an answer to a result.
         extend_deadline: timeout_s counts from the latest answer instead, until an operation fails because the
             cluster cannot serve it.
-
-    Raises:
-        SomeFailedError: at least one operation failed.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
