@@ -94,6 +94,8 @@ async def run_all(
     """Runs operations and returns their results in order. Raises SomeFailedError if any has failed.
 
     Args:
+        backend: executes the operations.
+        namespace: of all keys.
         operations: pairs of key and kind.
         level: of reads, or WRITE.
         timeout_s: for all operations.
