@@ -25,7 +25,7 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Victims
 from holdfast_node.cache.keyspace.bucket import HEADER, RECORD_OVERHEAD, counted_bytes
 from holdfast_node.cache.keyspace.inherited_events import Change
-from holdfast_node.cache.op import COMPARE_AND_SET, INCREMENT, NO_REVISION, PUT, Op
+from holdfast_node.cache.op import COMPARE_AND_SET, GET, INCREMENT, NO_REVISION, PUT, TOUCH, Op
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
 
@@ -43,6 +43,7 @@ _STEPS_WHEN_BEHIND = 2 * limits.EVICT_KEYS_MAX // _ADOPTED_KEYS + 1
 _OVERWRITES_MIN, _UNCHECKED_SHARE = 1000, 32
 _OVERHEAD = limits.KEY_OVERHEAD_BYTES
 _STORING = (PUT, COMPARE_AND_SET, INCREMENT)
+_READING = (GET, INCREMENT, TOUCH)
 _NO_VICTIMS = Victims([], [], is_all=True)
 
 
@@ -188,11 +189,18 @@ class Evictor:
                     sizes[op.key] = len(op.key) + len(op.value) + _OVERHEAD
                 else:
                     named += op.keys()
+                    self._note_reads_of(op)
                     sizes.update(self._expected_of(op, sizes))
         budget_bytes = self._state.policy.budget_bytes
         if max(sizes.values(), default=0) > budget_bytes:
             sizes = {key: size for key, size in sizes.items() if size <= budget_bytes}
         return sizes, named
+
+    def _note_reads_of(self, op: Op) -> None:
+        """Compares do not count: a loader compares its marker."""
+        steps = (op,) if op.txn is None else op.txn.then + op.txn.otherwise
+        if keys := [step.key for step in steps if step.kind in _READING]:
+            self.policy.read(keys)
 
     def _expected_of(self, op: Op, earlier: Collection[bytes]) -> dict[bytes, int]:
         """As `_expected`, for any write. earlier: the keys that its entry writes before it."""

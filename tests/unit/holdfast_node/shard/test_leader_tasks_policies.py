@@ -311,6 +311,23 @@ def test_an_entry_does_not_evict_the_keys_that_it_compares_or_touches():
     assert held(replica) == {*named(b"a", 2), *named(b"a", 97, 3), *named(b"b", 1)}
 
 
+@pytest.mark.parametrize("kind", ["increment", "touch", "get"])
+def test_a_write_that_depends_on_the_value_counts_as_a_read(kind):
+    """Or a counter or session that is in use would be evicted like a key that nobody has read."""
+    replica, (key,) = leader("adaptive"), named(b"c", 1)
+    store(replica, named(b"a", 300))
+    store(replica, [key], b"1")
+    use = pb.Operation(sequence=1, not_after_ms=replica.stamp_ms() + 1000)
+    step = use.txn.then.add() if kind == "get" else use
+    step.key = key
+    getattr(step, kind).SetInParent()
+    replica.write(use)
+    settle(replica)
+    store(replica, named(b"b", 100))
+
+    assert key in held(replica)
+
+
 def test_eviction_starts_before_all_keys_are_adopted():
     """Writes may be waiting for the room, and adopting a million keys can take minutes."""
     state = State(Policy(5000 * SIZE))
