@@ -25,6 +25,7 @@ from holdfast_chaos.cluster.layout import DIRECT_ABOVE, PEERS_ABOVE
 from holdfast_chaos.cluster.links import Link, Links
 
 _RESET: Final = struct.pack("ii", 1, 0)  # l_onoff, l_linger: close sends RST
+_ACCEPT_PASSES: Final = 3  # of the loop, from an accepted socket to `connection_made`
 
 
 class _End(asyncio.Protocol):
@@ -214,6 +215,12 @@ class Proxy:
 
     async def close(self) -> None:
         """Stops listening and resets every connection."""
+        # asyncio leaks the socket of a connection that it is still setting up when its server closes.
+        for server in self._servers:
+            for listener in server.sockets:
+                asyncio.get_running_loop().remove_reader(listener.fileno())
+        for _ in range(_ACCEPT_PASSES):
+            await asyncio.sleep(0)
         for server in self._servers:
             server.close()
         self.reset()

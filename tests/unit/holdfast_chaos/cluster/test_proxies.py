@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
@@ -82,6 +83,22 @@ def under(act: Callable[[Line], Awaitable[None]], source: int | None = CALLER) -
             await act(opened)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("passes", range(5))
+def test_closing_resets_a_connection_that_is_just_being_accepted(passes):
+    """Accepting takes several passes of the loop. A socket that is left open gives a warning much later."""
+
+    async def act(line: Line) -> None:
+        with socket.create_connection(("127.0.0.1", line.proxy.port), timeout=5) as late:
+            for _ in range(passes):
+                await asyncio.sleep(0)
+            await line.proxy.close()
+
+            with pytest.raises(ConnectionResetError):
+                late.recv(1)
+
+    under(act)
 
 
 def test_bytes_pass_both_ways_and_are_counted():
