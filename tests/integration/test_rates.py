@@ -182,12 +182,12 @@ def test_watches_are_limited_over_all_nodes_but_may_resume(cluster):
         opened = [watch(stub) for stub in stubs]
         assert all(response.started for _, response in opened)
 
-        def is_refused():
-            call, response = watch(stubs[0])
+        def is_refused(stub=stubs[0]):
+            call, response = watch(stub)
             call.cancel()
             return response.cancelled.reason == Reason.BUSY
 
-        eventually(is_refused, "a refusal")
+        eventually(lambda: all(map(is_refused, stubs)), "a refusal at every node")
         assert watch(stubs[1], **{"from": opened[0][1].point})[1].started
 
         async def act(client):
