@@ -67,12 +67,12 @@ def _taken_by(holder: Hello) -> Goodbye:
 
 async def _is_alive(link: Link) -> bool:
     await asyncio.wait((link.ended,), timeout=IN_FLIGHT_SECONDS)
-    link.expect_input()
+    before = link.envelopes_received
     for _ in range(LIVENESS_STEPS):
-        if not link.is_open or link.has_input:
+        if not link.is_open or link.envelopes_received > before:
             break
         await asyncio.sleep(LIVENESS_STEP_SECONDS)
-    return link.is_open and link.has_input
+    return link.is_open and link.envelopes_received > before
 
 
 async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodbye | None:

@@ -128,6 +128,7 @@ class Link:
 
     Attributes:
         is_open: both lanes work and the link has not ended.
+        envelopes_received: including keepalives.
         ended: the result is the reason.
     """
 
@@ -143,6 +144,7 @@ class Link:
         self.peer = hello.node
         self.control = Lane(*control)
         self.bulk = Lane(*bulk)
+        self.envelopes_received = 0
         self.is_open = False
         self.ended: asyncio.Future[LinkEnd] = asyncio.get_running_loop().create_future()
         self._lanes = (self.control, self.bulk)
@@ -168,16 +170,6 @@ class Link:
             if not lane.check():
                 self.end(f"nothing comes from node {self.peer} on the {lane.stream.lane} lane")
                 return
-
-    def expect_input(self) -> None:
-        """Starts to watch for a sign of life, see `has_input`."""
-        for lane in self._lanes:
-            lane.missed_checks = max(lane.missed_checks, 1)
-
-    @property
-    def has_input(self) -> bool:
-        """Whether anything has arrived since `expect_input` and since the last check."""
-        return any(lane.missed_checks == 0 for lane in self._lanes)
 
     def end_for_successor(self, goodbye: Goodbye) -> None:
         """Ends the link to a silent process, because another process with its identity takes its place."""
@@ -212,6 +204,7 @@ class Link:
     def _receive(self, lane: Lane, envelope: bytes) -> None:
         """Delivers the messages of an envelope. Raises WireError, which ends the link."""
         lane.missed_checks = 0
+        self.envelopes_received += 1
         if not envelope:
             return
         goodbye = goodbye_in(envelope)

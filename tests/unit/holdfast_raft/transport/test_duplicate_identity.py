@@ -8,6 +8,7 @@ import socket
 import pytest
 import uvloop
 from holdfast_raft.transport.handshake_codec import encode_hello
+from holdfast_raft.transport.link import Link
 
 from tests.unit.holdfast_raft.peers import Caller, Node, acceptor, pair, running, say, until
 
@@ -37,6 +38,18 @@ def test_a_second_process_learns_of_the_first_before_it_sends_messages(copied):
             assert other.seen.count("disconnected") == 0
 
     uvloop.run(run())
+
+
+def test_a_keepalive_counts_although_the_next_check_follows_at_once(monkeypatch):
+    """The timers of two nodes that started together are in step. The first process was taken for dead."""
+    receive = Link._receive
+
+    def receive_and_check(link, lane, envelope):
+        receive(link, lane, envelope)
+        lane.missed_checks += 1
+
+    monkeypatch.setattr(Link, "_receive", receive_and_check)
+    test_a_second_process_learns_of_the_first_before_it_sends_messages(1)
 
 
 def test_a_single_process_is_not_refused():
