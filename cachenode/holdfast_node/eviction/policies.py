@@ -123,7 +123,7 @@ class Random(Fifo):
         lifetime = -math.log((self._drawn + 1) / 2**64)
         self._keys.push(_PROBATION, key, size, self._now + int(_TICKS * lifetime), 0)
 
-    def adopt(self, key: bytes, size: int, age: float) -> None:  # noqa: ARG002
+    def adopt(self, key: bytes, size: int, age: float) -> None:  # noqa: ARG002 - age does not rank here
         self.add(key, size)
 
     def step(self) -> bytes | None:
@@ -142,7 +142,7 @@ class Lfu(Lru):
     def add(self, key: bytes, size: int) -> None:
         self._keys.push(_PROBATION, key, size, 1, 1)
 
-    def adopt(self, key: bytes, size: int, age: float) -> None:  # noqa: ARG002
+    def adopt(self, key: bytes, size: int, age: float) -> None:  # noqa: ARG002 - age does not rank here
         self.add(key, size)
 
     def read(self, keys: Sequence[bytes]) -> None:

@@ -1,7 +1,7 @@
-"""Which namespaces have light traffic: lately a request of theirs has found its queue empty, and started.
+"""Tracks which namespaces have light traffic, which means that a recent request started without waiting.
 
-The queues of the others give way to them (queue.py). A flood has no light traffic, so two floods do not leave
-gaps for each other.
+The queues of other namespaces slow down for them (queue.py). A flood always waits, so two floods do not slow
+down for each other.
 """
 
 from __future__ import annotations
@@ -11,19 +11,19 @@ from collections.abc import Sequence
 from typing import Final
 
 LIGHT_S: Final = 0.5
-"""How long such a request counts. No less than the time between two reports, which tell the other nodes."""
+"""How long such a request counts. At least the report interval, since reports inform the other nodes."""
 
 
 class LightTraffic:
     """What the queues of one node share."""
 
     def __init__(self) -> None:
-        self._until: dict[str, float] = {}  # the latest last
+        self._until: dict[str, float] = {}  # in ascending order of time
         self._elsewhere: Sequence[str] = ()
         self._elsewhere_until = -math.inf
 
     def note(self, namespace: str, now: float) -> None:
-        """A request has started at once. The namespace of strangers is empty: nobody gives way to them."""
+        """Records a request that did not wait. Those of unknown callers have no namespace and are ignored."""
         if namespace:
             self._until.pop(namespace, None)
             self._until[namespace] = now + LIGHT_S

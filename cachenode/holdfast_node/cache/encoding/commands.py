@@ -45,7 +45,7 @@ from holdfast_node.v1 import command_pb2 as stored
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
 RAISE_LEVEL, RESTORE_KEYS = 9, 10
-# Of a policy with a slice of its namespace's limits: feature level 4.
+# Of a policy with an epoch, or a slice of its namespace's limits: feature level 4.
 SLICED_VERSION = 2
 VERSION = 1
 # The version of a BATCH for a hashed namespace.
