@@ -204,6 +204,10 @@ KEY_OVERHEAD_BYTES: Final = 64
 # A dict of 512 keys is copied in about 5 us (at the first write after a freeze) and split in about 100 us.
 BUCKET_KEYS_MAX: Final = 512
 BUDGET_BYTES_DEFAULT: Final = 256 * MIB
+CONSUMERS_MAX: Final = 4
+"""Of the changes of one namespace."""
+QUEUE_BYTES_DEFAULT: Final = 64 * MIB
+"""Of one consumer in one shard."""
 HISTORY_EVENTS_MAX: Final = 1_000_000
 HISTORY_EVENTS_DEFAULT: Final = HISTORY_EVENTS_MAX
 HISTORY_BYTES_DEFAULT: Final = 32 * MIB

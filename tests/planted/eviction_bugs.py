@@ -99,8 +99,8 @@ EVICTION_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.encoding.snapshot",
-                "        space.policy = policy_of(head.policy)\n",
-                "        space.policy = Policy(*policy_of(head.policy)[:4])\n",
+                "        space.set_policy(policy_of(head.policy))\n",
+                "        space.set_policy(Policy(*policy_of(head.policy)[:4]))\n",
             ),
         ),
     ),

@@ -17,6 +17,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import attrgetter
 
+from holdfast.keys import KeyRange
+
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Policy
@@ -31,6 +33,7 @@ def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
     part.history = space.history.cut(start, end, source)
+    part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
     shares = zip(space.policy.slice, part.used(), space.used(), strict=True)
     sizes = [granted * own // max(1, used) for granted, own, used in shares]
     part.policy = space.policy.with_slice(sizes, space.policy.budget_bytes)
@@ -50,12 +53,19 @@ def joined(
     whole.stamp_ms = max(space.stamp_ms for space in spaces)
     whole.level = max(space.level for space in spaces)
     newest = max((space.policy for space in spaces), key=attrgetter("epoch"))
-    if newest.epoch:  # a source may have been sealed before it learned that its namespace no longer evicts
-        whole.policy = whole.policy._replace(eviction=newest.eviction, epoch=newest.epoch)
+    if newest.epoch:  # a source may have been sealed before it learned of a consumer, or of `noevict`
+        whole.set_policy(
+            whole.policy._replace(eviction=newest.eviction, epoch=newest.epoch, consumers=newest.consumers)
+        )
     whole.hand = spaces[0].hand
     shifts = [whole.stamp_ms - space.stamp_ms for space in spaces]
     for space, shift_ms in zip(spaces, shifts, strict=True):
         whole.buckets = whole.buckets.joined(space.buckets.shifted(shift_ms) if shift_ms else space.buckets)
+        for number, queue in whole.queues.items():
+            if (following := space.queues.get(number)) is not None:
+                queue.extend(following, shift_ms)
+            else:  # no earlier page was of its keys
+                queue.copy_revision = whole.revision
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,

@@ -35,6 +35,8 @@ _READS = frozenset((GET, SCAN, GET_MANY))
 
 # Op.presence: whether the key must exist.
 EITHER, ABSENT, PRESENT = 0, 1, 2
+# Op.meaning, for a consumer that stores: the value is from the database; the deletion is also of the row.
+CACHED, REMOVAL = 1, 2
 # Op.if_revision: no condition.
 NO_REVISION = -1
 
@@ -95,6 +97,8 @@ class Op(NamedTuple):
         limit, keys_only: SCAN.
         among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
             are in `among`, by their names without the hash. None: all keys.
+        meaning: 0, CACHED or REMOVAL. In a TXN: those of its steps, combined by OR.
+        consumer: its id makes a SCAN a Take, and a delete of a range a Confirm, whose revision is `if_revision`.
         many: GET_MANY, PUT_MANY.
     """
 
@@ -118,6 +122,8 @@ class Op(NamedTuple):
     sum: Sum | None = None
     txn: Transaction | None = None
     among: KeyRange | None = None
+    meaning: int = 0
+    consumer: int = 0
     many: Columns | None = None
 
     @property

@@ -45,7 +45,10 @@ def overwrites(
 
     `otherwise` applies those that are not plain overwrites.
     """
+    if space.has_full_queue:
+        return [otherwise(op, session) for op in ops]
     stamp_ms = space.stamp_ms
+    has_queues = bool(space.queues)
     latest = stamp_ms + NOT_AFTER_AHEAD_MS_MAX
     mark = session.mark
     buckets, history = space.buckets, space.history
@@ -64,7 +67,7 @@ def overwrites(
         sequence, kind, key, not_after, check, value, ttl_ms, if_revision, presence, return_previous = op[:10]
         if (
             kind in _OVERWRITING
-            and not (ttl_ms or presence or return_previous or session.shared)
+            and not (ttl_ms or presence or return_previous or session.shared or (has_queues and op.meaning))
             and stamp_ms <= not_after <= latest
             and sequence >= mark
             and sequence not in session.applied

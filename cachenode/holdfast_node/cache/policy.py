@@ -12,9 +12,11 @@ from typing import Final, NamedTuple
 
 from holdfast_node.limits import (
     BUDGET_BYTES_DEFAULT,
+    CONSUMERS_MAX,
     HISTORY_BYTES_DEFAULT,
     HISTORY_EVENTS_DEFAULT,
     HISTORY_EVENTS_MAX,
+    QUEUE_BYTES_DEFAULT,
 )
 
 
@@ -46,6 +48,31 @@ LIMIT_FIELDS: Final = ("limits.bytes", "limits.keys")
 """By unit: the field that a refusal names."""
 
 
+class Consumer(NamedTuple):
+    """Somebody for whom each shard of a namespace keeps a queue of changes.
+
+    Attributes:
+        id: never reused. Only `bytes_max` may change under one id.
+        prefix, hash_bytes: it gets the keys whose places have this prefix after so many bytes.
+        stores: it writes to a database. So it gets only writes and removals, and no cached values.
+        copies: it first gets the keys that exist.
+        bytes_max: of its queue in one shard, counted as the keys are.
+        starts_over: a full queue is dropped, and the keys are copied again. False: writes are refused.
+    """
+
+    id: int
+    name: str
+    prefix: bytes = b""
+    hash_bytes: int = 0
+    stores: bool = False
+    copies: bool = True
+    bytes_max: int = QUEUE_BYTES_DEFAULT
+    starts_over: bool = False
+
+    def wants(self, place: bytes) -> bool:
+        return place.startswith(self.prefix, self.hash_bytes)
+
+
 class Policy(NamedTuple):
     """Bounds of one shard's state.
 
@@ -55,7 +82,8 @@ class Policy(NamedTuple):
         history_events, history_bytes: bounds of the events kept for watchers. The oldest are dropped first.
         limit: for all shards of the namespace together; 0: none.
         slice: this shard's part of each limit that is set (slices/). The budget is not above it.
-        epoch: of the metadata from which `eviction` is. A policy of an earlier epoch cannot replace it.
+        epoch: of the metadata from which `eviction` and `consumers` are. A policy of an earlier epoch cannot
+            replace it.
     """
 
     budget_bytes: int = BUDGET_BYTES_DEFAULT
@@ -65,6 +93,7 @@ class Policy(NamedTuple):
     limit: Size = NO_SIZE
     slice: Size = NO_SIZE
     epoch: int = 0
+    consumers: tuple[Consumer, ...] = ()
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
         """The policy with a slice of these sizes, within the limits, and this budget, within the slice."""
@@ -90,4 +119,8 @@ class Policy(NamedTuple):
             return f"history_events is {self.history_events}; it must be 0..{HISTORY_EVENTS_MAX}"
         if not 0 <= self.history_bytes < 2**63:
             return f"history_bytes is {self.history_bytes}; it must be at least 0"
+        if not len({each.id for each in self.consumers}) == len(self.consumers) <= CONSUMERS_MAX:
+            return f"there may be {CONSUMERS_MAX} consumers, each with its own id"
+        if any(each.starts_over and (each.stores or not each.copies) for each in self.consumers):
+            return "a consumer that stores, or does not copy, would lose changes if it started over"
         return ""

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from holdfast.keys import KeyRange
+
 from holdfast_node.cache.encoding.commands import RestoredKeys
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import History
@@ -32,6 +34,8 @@ def apply(space: Keyspace, keys: RestoredKeys) -> None:
         space.buckets.set(
             place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:]
         )
+    for queue in space.queues.values():
+        queue.copy_again(space.revision)
     # The slice grows with the keys, or they would be evicted although their namespace has room.
     sizes = map(max, space.policy.slice, space.used())
     space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.buckets.byte_count))
@@ -44,6 +48,9 @@ def copy_steps(old: Keyspace, new: Keyspace, start: bytes, end: bytes, revision:
     """
     new.stamp_ms, new.level = old.stamp_ms, old.level
     new.revision = new.history.oldest_revision = revision
+    for number, queue in old.queues.items():  # a write may be all that is left of an evicted key
+        new.queues[number] = queue.cut(KeyRange(start, end))
+        new.queues[number].copy_again(revision)
     packed, items = revision.to_bytes(8, "little"), old.buckets.items(start, end)
     while some := list(islice(items, STEP_KEYS)):
         new.buckets.append([key for key, _ in some], [record[:1] + packed + record[9:] for _, record in some])

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple, overload
 
+from holdfast.keys import KeyRange
 from holdfast.types import Item
 
 
@@ -18,6 +19,25 @@ class Page(NamedTuple):
 
     items: tuple[Item, ...]
     next: bytes
+
+
+class QueuedChange(NamedTuple):
+    """The latest change of a key. kind: of its event. value: also of an expired or evicted key, if not taken."""
+
+    kind: int
+    key: bytes
+    value: bytes | None
+    revision: int
+    ttl_ms: int = 0
+
+
+class ChangePage(NamedTuple):
+    """All queued changes of `span` at the shard's `revision`. is_copy: and all other keys that exist there."""
+
+    changes: tuple[QueuedChange, ...]
+    span: KeyRange
+    revision: int
+    is_copy: bool
 
 
 class TxnOutcome(NamedTuple):
@@ -54,6 +74,7 @@ class OpResult(NamedTuple):
         field: INVALID and failed steps: the field at fault, dotted.
         retry_after_ms: BUSY: when to retry.
         next: with `more`, if known: the start of the next page.
+        changes: Take.
         many: GetMany and PutMany.
     """
 
@@ -70,6 +91,7 @@ class OpResult(NamedTuple):
     field: str = ""
     retry_after_ms: int = 0
     next: bytes = b""
+    changes: ChangePage | None = None
     many: ManyResults | None = None
 
 

@@ -32,7 +32,7 @@ from typing import NamedTuple, cast
 from holdfast.errors import Reason
 
 from holdfast_node import limits
-from holdfast_node.cache import growth, handover, operations, plain_puts, restore
+from holdfast_node.cache import consuming, growth, handover, operations, plain_puts, restore
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Entry, Run
@@ -145,10 +145,16 @@ class State:
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate of the memory that the keys take."""
+        """An estimate of the memory that the keys and the queues take."""
         buckets = self._space.buckets
         deadlines = buckets.deadlines.count * limits.DEADLINE_MEMORY_BYTES
-        return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES + deadlines
+        held = (buckets, *(queue.records for queue in self._space.queues.values()))
+        return sum(each.byte_count + each.key_count * limits.KEY_MEMORY_BYTES for each in held) + deadlines
+
+    def queued(self) -> dict[int, Size]:
+        """What waits for each consumer, by its id."""
+        queues = self._space.queues.items()
+        return {number: Size(queue.records.byte_count, queue.records.key_count) for number, queue in queues}
 
     @property
     def history_bytes(self) -> int:
@@ -341,7 +347,7 @@ class State:
         else:
             assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
             if entry.policy.epoch >= space.policy.epoch:
-                space.policy = entry.policy
+                space.set_policy(entry.policy)
 
     def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> list[OpResult]:
         stamp_ms = self._space.stamp_ms
@@ -374,7 +380,11 @@ class State:
         stamp_ms = self._space.stamp_ms
         if not stamp_ms <= op.not_after <= stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:
             return _untimely(op, stamp_ms)
-        return operations.write(self._space, op)
+        return self._write(op)
+
+    def _write(self, op: Op) -> OpResult:
+        space = self._space
+        return consuming.write(space, op) if space.queues or op.consumer else operations.write(space, op)
 
     def _apply_once(self, op: Op | DecodeError, session: Session) -> OpResult:
         """Applies a write of a session: a repeated write gets its recorded result."""
@@ -394,7 +404,7 @@ class State:
             return OpResult(
                 int(Reason.BUSY), message="the shard's session table is full", retry_after_ms=_BUSY_RETRY_MS
             )
-        result = operations.write(self._space, op)
+        result = self._write(op)
         if not result.error:
             sessions.record(session, op, result)
         return result
@@ -402,11 +412,13 @@ class State:
     # ---- reads -----------------------------------------------------------------------------------------
 
     def read(self, op: Op, hide_expired_at: int | None = None, now_ms: int = 0) -> OpResult:
-        """Serves a Get or Scan from the present state.
+        """Serves a Get, Scan or Take from the present state.
 
         hide_expired_at: the time by which strict_ttl hides expired keys.
         now_ms: the group's time, from which the time to live counts; 0: the last stamp.
         """
+        if op.consumer:
+            return consuming.take(self._space, op, now_ms)
         return operations.read(self._space, op, hide_expired_at, now_ms)
 
     def get(self, key: bytes) -> Record | None:
@@ -535,6 +547,8 @@ class State:
         What it shares with other states remains there.
         """
         left = self._space.buckets.free(count)
+        for queue in self._space.queues.values():
+            left = queue.records.free(left)
         left = self._space.history.free(left)
         return self._sessions.free(left) <= 0
 

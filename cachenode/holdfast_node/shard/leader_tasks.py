@@ -134,8 +134,9 @@ class LeaderTasks:
         state, policy = self._shard.state, self._policy
         if policy is None or policy.epoch < state.policy.epoch:
             return state.policy
-        if policy.eviction is state.policy.eviction or state.level < EVICTION_LEVEL:
-            return policy._replace(epoch=state.policy.epoch)
+        is_same = policy.eviction is state.policy.eviction and policy.consumers == state.policy.consumers
+        if is_same or state.level < EVICTION_LEVEL:
+            return policy._replace(epoch=state.policy.epoch, consumers=state.policy.consumers)
         return policy
 
     def holding_policy(self, done: ProposalDone) -> ProposalDone:

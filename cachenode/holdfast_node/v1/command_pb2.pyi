@@ -246,6 +246,7 @@ class Policy(_message.Message):
     SLICE_BYTES_FIELD_NUMBER: _builtins.int
     SLICE_KEYS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
     budget_bytes: _builtins.int
     """Maximum size of all keys, each counted as len(key) + len(value) + 64. Required, >= 1."""
     eviction: Global___Eviction.ValueType
@@ -259,7 +260,13 @@ class Policy(_message.Message):
     """Level 4. This shard's slice of each limit that is set; it may be 0. budget_bytes is not above the slice, or 1."""
     slice_keys: _builtins.int
     epoch: _builtins.int
-    """Level 4. The epoch of the metadata that last changed `eviction`. An entry with a lower one has no effect."""
+    """Level 4. The epoch of the metadata that last changed `eviction` or `consumers`. An entry with a lower one has no
+    effect.
+    """
+    @_builtins.property
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Consumer]:
+        """Level 4."""
+
     def __init__(
         self,
         *,
@@ -272,14 +279,57 @@ class Policy(_message.Message):
         slice_bytes: _builtins.int = ...,
         slice_keys: _builtins.int = ...,
         epoch: _builtins.int = ...,
+        consumers: _abc.Iterable[Global___Consumer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Policy: _TypeAlias = Policy  # noqa: Y015
+
+@_typing.final
+class Consumer(_message.Message):
+    """Somebody for whom the shard keeps a queue of changes. See Consumer in cache/policy.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    HASH_BYTES_FIELD_NUMBER: _builtins.int
+    STORES_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    BYTES_MAX_FIELD_NUMBER: _builtins.int
+    STARTS_OVER_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    name: _builtins.str
+    prefix: _builtins.bytes
+    hash_bytes: _builtins.int
+    stores: _builtins.bool
+    copies: _builtins.bool
+    bytes_max: _builtins.int
+    starts_over: _builtins.bool
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        name: _builtins.str = ...,
+        prefix: _builtins.bytes = ...,
+        hash_bytes: _builtins.int = ...,
+        stores: _builtins.bool = ...,
+        copies: _builtins.bool = ...,
+        bytes_max: _builtins.int = ...,
+        starts_over: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Consumer: _TypeAlias = Consumer  # noqa: Y015
 
 @_typing.final
 class Seal(_message.Message):

@@ -77,6 +77,7 @@ class Head(_message.Message):
     CLOSED_FIELD_NUMBER: _builtins.int
     SIFT_ENTRIES_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
+    QUEUES_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of all chunks. A reader that does not know it refuses the snapshot."""
     revision: _builtins.int
@@ -108,6 +109,10 @@ class Head(_message.Message):
     def closed(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClosedLine]:
         """Events of groups that were merged into this one, oldest first."""
 
+    @_builtins.property
+    def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___Queue]:
+        """Level 4. One for each consumer of the policy, in that order."""
+
     def __init__(
         self,
         *,
@@ -123,14 +128,43 @@ class Head(_message.Message):
         closed: _abc.Iterable[Global___ClosedLine] | None = ...,
         sift_entries: _builtins.int = ...,
         level: _builtins.int = ...,
+        queues: _abc.Iterable[Global___Queue] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "level", b"level", "oldest_revision", b"oldest_revision", "policy", b"policy", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "level", b"level", "oldest_revision", b"oldest_revision", "policy", b"policy", "queues", b"queues", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Head: _TypeAlias = Head  # noqa: Y015
+
+@_typing.final
+class Queue(_message.Message):
+    """The queue of a consumer, without its records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COPIED_FIELD_NUMBER: _builtins.int
+    COPY_REVISION_FIELD_NUMBER: _builtins.int
+    copy_revision: _builtins.int
+    """The revision at which the present copy began."""
+    @_builtins.property
+    def copied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The ranges that the consumer has copied: start and end of each, in order."""
+
+    def __init__(
+        self,
+        *,
+        copied: _abc.Iterable[_builtins.bytes] | None = ...,
+        copy_revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Queue: _TypeAlias = Queue  # noqa: Y015
 
 @_typing.final
 class Sealed(_message.Message):
@@ -210,6 +244,9 @@ class Records(_message.Message):
 
     KEYS_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
+    CONSUMER_FIELD_NUMBER: _builtins.int
+    consumer: _builtins.int
+    """Level 4. The id of the consumer in whose queue they are; 0: they are the keys. See change_queue.py."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -223,10 +260,11 @@ class Records(_message.Message):
         *,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         records: _abc.Iterable[_builtins.bytes] | None = ...,
+        consumer: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "keys", b"keys", "records", b"records"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

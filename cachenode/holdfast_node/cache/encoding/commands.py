@@ -37,7 +37,7 @@ from holdfast_node.cache.op import (
     Columns,
     Op,
 )
-from holdfast_node.cache.policy import Eviction, Policy, Size
+from holdfast_node.cache.policy import Consumer, Eviction, Policy, Size
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, SealCommand, Target
 from holdfast_node.v1 import command_pb2 as stored
 
@@ -186,7 +186,7 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     problem = policy.problem()
     if problem:
         raise ValueError(problem)
-    version = SLICED_VERSION if any(policy.limit) or policy.epoch else VERSION
+    version = SLICED_VERSION if any(policy.limit) or policy.epoch or policy.consumers else VERSION
     return _CONTAINER.pack(SET_POLICY, version, stamp_ms) + policy_message(policy).SerializeToString()
 
 
@@ -258,6 +258,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         slice_bytes=policy.slice.bytes,
         slice_keys=policy.slice.keys,
         epoch=policy.epoch,
+        consumers=[stored.Consumer(**consumer._asdict()) for consumer in policy.consumers],
     )
 
 
@@ -271,6 +272,7 @@ def policy_of(message: stored.Policy) -> Policy:
         Size(message.limit_bytes, message.limit_keys),
         Size(message.slice_bytes, message.slice_keys),
         message.epoch,
+        tuple(Consumer(*(getattr(each, name) for name in Consumer._fields)) for each in message.consumers),
     )
     problem = policy.problem()
     if problem:

@@ -16,8 +16,10 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Iterator, Sequence
+from itertools import chain, starmap
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast.keys import KeyRange
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
@@ -71,7 +73,11 @@ class Image:
         self._closed = [line.facts() for line in space.history.closed]
         self.key_count = space.buckets.key_count
         self.byte_count = space.buckets.byte_count
-        self._buckets = list(space.buckets.buckets_from())
+        self._queues = [(queue.copied, queue.copy_revision) for queue in space.queues.values()]
+        # The buckets of the keys, then those of each queue. With each, the id of its consumer or 0.
+        held = {0: space.buckets} | {number: queue.records for number, queue in space.queues.items()}
+        self._buckets = [bucket for buckets in held.values() for bucket in buckets.buckets_from()]
+        self._consumers = [number for number, buckets in held.items() for _ in buckets.buckets_from()]
         self._records = [bucket.records for bucket in self._buckets]
         for bucket in self._buckets:
             bucket.shared = bucket.shared or FROZEN
@@ -99,14 +105,14 @@ class Image:
                 session.shared = OWN if session.shared == FROZEN else session.shared
         self._buckets, self._records, self._sessions, self._applied, self._events = [], [], [], [], []
 
-    def _buckets_read(self) -> Iterator[dict[bytes, bytes]]:
-        """The records of each bucket.
+    def _buckets_read(self) -> Iterator[tuple[int, dict[bytes, bytes]]]:
+        """The consumer and the records of each bucket.
 
         A bucket is released when the next one is requested. Later writes need not copy it.
         """
         records = self._records
         for at, bucket in enumerate(self._buckets):
-            yield records[at]
+            yield self._consumers[at], records[at]
             records[at] = {}
             if bucket.shared == FROZEN and self._alive == [self]:
                 bucket.shared = OWN
@@ -132,13 +138,14 @@ class Image:
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
         """Instead of `chunks`: only the keys and their records, in order and in pieces of the same size."""
         self._events = []
-        for records in self._buckets_read():
-            yield from ((chunk.records.keys, chunk.records.records) for chunk in _record_chunks(records))
+        for consumer, records in self._buckets_read():
+            if not consumer:
+                yield from ((chunk.records.keys, chunk.records.records) for chunk in _record_chunks(records))
 
     def _parts(self) -> Iterator[pb.Chunk]:
         yield pb.Chunk(head=self._head())
-        for records in self._buckets_read():
-            yield from _record_chunks(records)
+        for consumer, records in self._buckets_read():
+            yield from _record_chunks(records, consumer)
         yield from self._session_chunks()
         yield from self._event_chunks()
 
@@ -160,6 +167,8 @@ class Image:
             head.sealed.CopyFrom(pb.Sealed(seal=seal, index=index, term=term))
         for groups, oldest, revision, following, at in self._closed:
             head.closed.add(groups=groups, oldest_revision=oldest, revision=revision, next=following, at=at)
+        for copied, copy_revision in self._queues:
+            head.queues.add(copied=chain.from_iterable(copied), copy_revision=copy_revision)
         return head
 
     def _session_chunks(self) -> Iterator[pb.Chunk]:
@@ -204,7 +213,12 @@ class Image:
             digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
         if self.policy.epoch:
             digest.update(b"epoch %d" % self.policy.epoch)
-        for records in self._buckets_read():
+        if self._queues:
+            digest.update(repr((self.policy.consumers, self._queues)).encode())
+        before = 0
+        for consumer, records in self._buckets_read():
+            if consumer != before:
+                digest.update(b"queue %d" % (before := consumer))
             for part in _digest_parts(records):
                 digest.update(part)
                 yield ""
@@ -235,14 +249,14 @@ def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
     yield b"".join(parts)
 
 
-def _record_chunks(records: dict[bytes, bytes]) -> Iterator[pb.Chunk]:
+def _record_chunks(records: dict[bytes, bytes], consumer: int = 0) -> Iterator[pb.Chunk]:
     """The keys of one bucket; several chunks if the values are large."""
-    part, size = pb.Records(), 0
+    part, size = pb.Records(consumer=consumer), 0
     for key in sorted(records):
         record = records[key]
         if part.keys and size + len(key) + len(record) > CHUNK_BYTES_MAX:
             yield pb.Chunk(records=part)
-            part, size = pb.Records(), 0
+            part, size = pb.Records(consumer=consumer), 0
         part.keys.append(key)
         part.records.append(record)
         size += len(key) + len(record)
@@ -375,7 +389,10 @@ class Builder:
             )
         space = self.space
         space.level = feature_levels.known(head.level)
-        space.policy = policy_of(head.policy)
+        space.set_policy(policy_of(head.policy))
+        for queue, stored in zip(space.queues.values(), head.queues, strict=True):
+            queue.copied = tuple(starmap(KeyRange, zip(stored.copied[::2], stored.copied[1::2], strict=True)))
+            queue.copy_revision = stored.copy_revision
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms
         space.hand = head.hand
@@ -402,7 +419,12 @@ class Builder:
         keys, records = list(part.keys), list(part.records)
         if any(len(record) < HEADER_BYTES for record in records):
             raise ValueError("a record has no header")
-        self.space.buckets.append(keys, records)
+        if not part.consumer:
+            self.space.buckets.append(keys, records)
+        elif part.consumer in self.space.queues:
+            self.space.queues[part.consumer].records.append(keys, records)
+        else:
+            raise ValueError("records belong to a consumer that does not exist")
 
     def _take_sessions(self, part: pb.Sessions) -> None:
         for message in part.sessions:

@@ -14,8 +14,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
+from itertools import islice
 
 from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.expiry import Deadlines
 from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, History, change_of
 from holdfast_node.cache.keyspace.inherited_events import Change
@@ -31,8 +33,9 @@ class Keyspace:
     """Records, deadlines and history of one shard."""
 
     __slots__ = (
-        "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "history", "level",
-        "new_events", "policy", "revision", "stamp_ms", "visits_left",
+        "_queued_events", "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "has_full_queue",
+        "history", "level",
+        "new_events", "policy", "queues", "revision", "stamp_ms", "visits_left",
     )  # fmt: skip
 
     def __init__(self, policy: Policy) -> None:
@@ -44,6 +47,11 @@ class Keyspace:
         self.hand = b""
         self.buckets = Buckets()
         self.history = History()
+        # By the id of the consumer, in the order of the policy.
+        self.queues = {each.id: ChangeQueue(each, 0) for each in policy.consumers}
+        self._queued_events = 0  # those of the history that the queues have had
+        # A queue that refuses writes was full when this entry began.
+        self.has_full_queue = False
         # Events since State.take_events was last called; None: there are no watchers.
         self.new_events: list[Change] | None = None
         # How many keys this entry may still evict, and visit.
@@ -63,9 +71,34 @@ class Keyspace:
         self.stamp_ms = max(self.stamp_ms, stamp_ms)
         self.evicts_left = EVICT_KEYS_MAX
         self.visits_left = EVICT_VISITS_MAX
+        if self.queues:
+            self._queued_events = len(self.history.events)
+            self.has_full_queue = any(q.is_full and not q.consumer.starts_over for q in self.queues.values())
+
+    def set_policy(self, policy: Policy) -> None:
+        """Also starts the queues of new consumers, and drops those of former ones."""
+        self.policy, self.has_full_queue, self._queued_events = policy, False, len(self.history.events)
+        before, self.queues = self.queues, {}
+        for consumer in policy.consumers:
+            queue = self.queues[consumer.id] = before.get(consumer.id) or ChangeQueue(consumer, self.revision)
+            queue.consumer = consumer
+
+    def unqueued_changes(self) -> list[Change]:
+        """This entry's changes since the last call. The caller adds them to the queues."""
+        events = self.history.events
+        count, self._queued_events = len(events) - self._queued_events, len(events)
+        return list(islice(reversed(events), max(0, count)))[::-1]  # a restore may have replaced the history
+
+    def queue_changes(self) -> None:
+        """Brings the queues up to date."""
+        if changes := self.unqueued_changes():
+            for queue in self.queues.values():
+                queue.add(changes)
 
     def end_entry(self) -> None:
-        """Trims the history to its bounds."""
+        """Queues the entry's changes, and trims the history to its bounds."""
+        if self.queues:
+            self.queue_changes()
         history, policy = self.history, self.policy
         if history.sift_entries:
             history.sift()

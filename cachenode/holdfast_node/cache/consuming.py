@@ -1,0 +1,110 @@
+"""Executes operations in a shard that has consumers: their own, and the writes that they treat specially.
+
+All other changes reach the queues from the history, when their entry ends (`Keyspace.queue_changes`). So the
+short paths for puts need not know of queues.
+
+Invariants:
+- A consumer that stores never gets a cached value, and gets a deletion only for a removal.
+- No cached value replaces a write or removal that is not stored yet: it was loaded from an older row.
+- A full queue is exceeded by at most one entry, apart from deletions and touches, which always pass.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from holdfast.errors import Reason
+
+from holdfast_node.cache import operations
+from holdfast_node.cache.keyspace.change_queue import ChangeQueue
+from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
+from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, INCREMENT, PUT, REMOVAL, Op
+from holdfast_node.cache.results import OpResult
+
+FULL_RETRY_MS: Final = 1000
+UNSTORED_RETRY_MS: Final = 50
+_STORING: Final = (PUT, COMPARE_AND_SET, INCREMENT)
+_NO_CONSUMER: Final = OpResult(
+    int(Reason.BUSY), message="the shard does not have this consumer yet, or no longer", retry_after_ms=100
+)
+
+
+def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
+    """Serves a Take. Changes nothing."""
+    assert op.range is not None, "the decoder gives every Take a range"
+    if (queue := space.queues.get(op.consumer)) is None:
+        return _NO_CONSUMER
+    page = queue.take(space.buckets, op.range, op.limit, space.revision, now_ms or space.stamp_ms)
+    return OpResult(changes=page)
+
+
+def write(space: Keyspace, op: Op) -> OpResult:
+    """Applies one write, as `operations.write` does in a shard without consumers."""
+    if op.consumer:
+        return _confirm(space, op)
+    if not (op.meaning or space.has_full_queue):
+        return operations.write(space, op)
+    space.queue_changes()
+    steps = operations.expected_steps(space, op)
+    for queue in space.queues.values():
+        for step in steps:
+            if queue.consumer.wants(step.key) and (refusal := _refusal(space, queue, step)):
+                return refusal
+    revision = space.revision
+    result = operations.write(space, op)
+    if op.meaning and not result.error:
+        if op.txn is not None and result.txn is not None:
+            steps = op.txn.then if result.txn.succeeded else op.txn.otherwise
+        else:
+            steps = (op,)
+        result = _queue_by_meaning(space, steps, result, has_revision=result.revision > revision)
+    return result
+
+
+def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
+    consumer = queue.consumer
+    if consumer.stores and step.meaning == CACHED:
+        if queue.records.get(step.key) is None:
+            return None
+        message = f"a change of the key is not in the database yet: it waits for consumer {consumer.name}"
+        return OpResult(int(Reason.BUSY), message=message, retry_after_ms=UNSTORED_RETRY_MS)
+    grows = step.kind in _STORING or (consumer.stores and step.meaning == REMOVAL)
+    if not (grows and space.has_full_queue and queue.is_full and not consumer.starts_over):
+        return None
+    message = (
+        f"the queue of consumer {consumer.name} has reached its limit of {consumer.bytes_max} bytes in this"
+        " shard. Try again when the consumer has caught up"
+    )
+    return OpResult(int(Reason.OUT_OF_SPACE), message=message, field="consumer", retry_after_ms=FULL_RETRY_MS)
+
+
+def _queue_by_meaning(
+    space: Keyspace, steps: tuple[Op, ...], result: OpResult, *, has_revision: bool
+) -> OpResult:
+    """Queues the changes of a write that has just been applied. For each key, its last write decides."""
+    meanings = {step.key: step.meaning for step in steps if step.meaning or step.kind in _STORING}
+    removed = [key for key, meaning in meanings.items() if meaning == REMOVAL]
+    if removed and not has_revision:  # an absent key has no event, but its removal needs a revision
+        space.revision += 1
+        result = result._replace(revision=space.revision)
+    changes = space.unqueued_changes()
+    uncached = [each for each in changes if each[0] != PUT_EVENT or meanings.get(each[1]) != CACHED]
+    for queue in space.queues.values():
+        if wanted := uncached if queue.consumer.stores else changes:
+            queue.add(wanted)
+        for key in removed if queue.consumer.stores else ():
+            queue.add_removal(key, space.revision)
+    return result
+
+
+def _confirm(space: Keyspace, op: Op) -> OpResult:
+    assert op.range is not None, "the decoder gives every Confirm a range"
+    if (queue := space.queues.get(op.consumer)) is None:
+        return _NO_CONSUMER
+    if op.if_revision > space.revision:
+        message = f"is {op.if_revision}, but the shard has only reached {space.revision}: it is of no page"
+        return OpResult(int(Reason.INVALID), message=message, field="confirm.revision")
+    space.queue_changes()
+    count, following = queue.confirm(op.range, op.if_revision)
+    return OpResult(deleted=count, more=bool(following), next=following)
