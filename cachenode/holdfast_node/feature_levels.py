@@ -34,6 +34,7 @@ FEATURES: Final = {
         "limits for namespaces",
         "eviction policies other than clock",
         "a switch to noevict cannot be undone by a merge or by a node that has missed it",
+        "queues of changes",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -50,6 +51,7 @@ MEMORY_REPORTS_LEVEL: Final = 4
 """Of the receiver's program. They are not stored, so the active level does not matter."""
 LIMITS_LEVEL: Final = 4
 EVICTION_LEVEL: Final = 4
+QUEUES_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

@@ -26,6 +26,7 @@ from holdfast.shardmap import ShardMap
 from holdfast.units import Units
 from holdfast.v1 import types_pb2
 
+from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.namespace_limits import NO_LIMITS, Limits, limits_message, read_limits
 from holdfast_node.v1 import node_messages_pb2 as pb
@@ -266,10 +267,12 @@ class NamespaceMetadata(NamedTuple):
     unit_separator: bytes = b""
     limits: Limits = NO_LIMITS
     eviction_policy: str = ""
+    consumers: tuple[Consumer, ...] = ()
 
     def fields(self) -> dict[str, Any]:
         """Its fields as protobuf messages take them."""
-        return self._asdict() | {"limits": limits_message(self.limits)}
+        consumers = map(Consumer.message, self.consumers)
+        return self._asdict() | {"limits": limits_message(self.limits), "consumers": consumers}
 
 
 class ClusterMetadata(NamedTuple):
@@ -607,7 +610,9 @@ def _read_sources(messages: Iterable[pb.SealedSource]) -> tuple[OtherSource, ...
 def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
     nodes = tuple(_same(NodeMetadata, node) for node in message.nodes)
     spaces = tuple(
-        _same(NamespaceMetadata, space)._replace(limits=read_limits(space.limits))
+        _same(NamespaceMetadata, space)._replace(
+            limits=read_limits(space.limits), consumers=tuple(map(Consumer.of, space.consumers))
+        )
         for space in message.namespaces
     )
     return ClusterMetadata(

@@ -60,6 +60,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.backup.service import BackupService
+from holdfast_node.rpc.cache.changes import ChangesService
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.devices_service import DevicesService
 from holdfast_node.rpc.handlers import Handlers
@@ -505,6 +506,7 @@ class NodeParts:
         methods = [
             *for_devices,
             *self._cache.methods(),
+            *ChangesService(context, self._core, self._gateway).methods(),
             *WatchService(context, self._forwarder).methods(),
             *placement.methods(),
             *AccessService(context, access).methods(),

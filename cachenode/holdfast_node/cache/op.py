@@ -97,8 +97,8 @@ class Op(NamedTuple):
         limit, keys_only: SCAN.
         among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
             are in `among`, by their names without the hash. None: all keys.
-        meaning: 0, CACHED or REMOVAL. In a TXN: those of its steps, combined by OR.
-        consumer: its id makes a SCAN a Take, and a delete of a range a Confirm, whose revision is `if_revision`.
+        meaning: 0, CACHED or REMOVAL. In a TXN: 0 if no step has one.
+        consumer: an id. It makes a SCAN a Take, and a delete of a range a Confirm of revision `if_revision`.
         many: GET_MANY, PUT_MANY.
     """
 

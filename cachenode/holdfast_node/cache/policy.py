@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from holdfast.v1 import types_pb2
+
 from holdfast_node.limits import (
     BUDGET_BYTES_DEFAULT,
     CONSUMERS_MAX,
@@ -71,6 +73,13 @@ class Consumer(NamedTuple):
 
     def wants(self, place: bytes) -> bool:
         return place.startswith(self.prefix, self.hash_bytes)
+
+    def message(self) -> types_pb2.Consumer:
+        return types_pb2.Consumer(**self._asdict())
+
+    @classmethod
+    def of(cls, message: types_pb2.Consumer) -> Consumer:
+        return cls(*(getattr(message, name) for name in cls._fields))
 
 
 class Policy(NamedTuple):

@@ -22,7 +22,7 @@ class Page(NamedTuple):
 
 
 class QueuedChange(NamedTuple):
-    """The latest change of a key. kind: of its event. value: also of an expired or evicted key, if not taken."""
+    """As holdfast.v1.Change."""
 
     kind: int
     key: bytes
@@ -32,7 +32,7 @@ class QueuedChange(NamedTuple):
 
 
 class ChangePage(NamedTuple):
-    """All queued changes of `span` at the shard's `revision`. is_copy: and all other keys that exist there."""
+    """As holdfast.v1.ChangePage."""
 
     changes: tuple[QueuedChange, ...]
     span: KeyRange

@@ -247,7 +247,9 @@ class NodeCore:
             return None
         limit = Size(space.limits.bytes, space.limits.keys)  # a limit on bytes takes the place of the budget
         budget_bytes = limit.bytes or space.budget_bytes
-        return Policy(budget_bytes, Eviction(space.eviction), limit=limit, epoch=self.epoch)
+        return Policy(
+            budget_bytes, Eviction(space.eviction), limit=limit, epoch=self.epoch, consumers=space.consumers
+        )
 
     # ---- where the placement group is ------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from holdfast.errors import Reason
 from holdfast.units import Units
 
-from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.policy import Consumer, Eviction
 from holdfast_node.limits import BUDGET_BYTES_DEFAULT, MIB
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
@@ -109,6 +109,7 @@ class Namespace(NamedTuple):
     hashed: bool = False
     limits: Limits = NO_LIMITS
     eviction_policy: str = ""
+    consumers: tuple[Consumer, ...] = ()
 
     @property
     def eviction_name(self) -> str:

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError as WireError
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_message, seal_of
-from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.policy import Consumer, Eviction
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.namespace_limits import present_limits
 from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
@@ -128,6 +128,8 @@ class SetNamespace(NamedTuple):
     replicas: int | None = None
     limits: Mapping[str, int] | None = None
     eviction_policy: str | None = None
+    set_consumer: Consumer | None = None
+    drop_consumer: str | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -201,11 +203,13 @@ def level_needed(command: Command) -> int:
         if command.namespace.eviction_policy:
             return feature_levels.EVICTION_LEVEL
         return feature_levels.ACCESS_LEVEL if command.replace else 0
-    if isinstance(command, SetNamespace) and command.limits:
-        return feature_levels.LIMITS_LEVEL
-    if isinstance(command, SetNamespace) and command.eviction_policy is not None:
-        return feature_levels.EVICTION_LEVEL
-    return 0
+    if not isinstance(command, SetNamespace):
+        return 0
+    return max(
+        feature_levels.QUEUES_LEVEL if command.set_consumer or command.drop_consumer else 0,
+        feature_levels.LIMITS_LEVEL if command.limits else 0,
+        feature_levels.EVICTION_LEVEL if command.eviction_policy is not None else 0,
+    )
 
 
 def decode(data: bytes) -> Command:
@@ -333,12 +337,18 @@ def _read_create(data: bytes) -> CreateNamespace:
 
 
 def _set_namespace(c: SetNamespace) -> pb.PlacementSetNamespace:
-    return pb.PlacementSetNamespace(**c._asdict())
+    return pb.PlacementSetNamespace(
+        **c._asdict() | {"set_consumer": c.set_consumer and c.set_consumer.message()}
+    )
 
 
 def _read_set_namespace(data: bytes) -> SetNamespace:
     m = pb.PlacementSetNamespace.FromString(data)
-    changes = _present(m, "budget_bytes", "eviction", "strict_ttl", "replicas", "eviction_policy")
+    changes = _present(
+        m, "budget_bytes", "eviction", "strict_ttl", "replicas", "eviction_policy", "drop_consumer"
+    )
+    if m.HasField("set_consumer"):
+        changes["set_consumer"] = Consumer.of(m.set_consumer)
     if "eviction" in changes:
         changes["eviction"] = Eviction(changes["eviction"])
     return SetNamespace(m.name, limits=present_limits(m.limits) or None, **changes)

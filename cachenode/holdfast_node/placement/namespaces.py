@@ -19,6 +19,7 @@ from holdfast_node.limits import MIB
 from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
 from holdfast_node.placement.cluster import Namespace, Refusal, ShardRow
 from holdfast_node.placement.commands import CreateNamespace, DeleteNamespace, SetNamespace
+from holdfast_node.placement.consumers import changed_consumers
 from holdfast_node.placement.content import Answer, Content, Result
 from holdfast_node.placement.plan import Part
 
@@ -153,7 +154,12 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
         return unknown_namespace(content, c.name)
     wanted = {name: value for name, value in c._asdict().items() if name != "name" and value is not None}
     limits = wanted.pop("limits", {})
-    changed = found._replace(limits=found.limits._replace(**limits), **wanted)
+    consumers = changed_consumers(
+        found, wanted.pop("set_consumer", None), wanted.pop("drop_consumer", ""), content.epoch + 1
+    )
+    if isinstance(consumers, Refusal):
+        return consumers
+    changed = found._replace(limits=found.limits._replace(**limits), consumers=consumers, **wanted)
     problem = namespace_problem(changed)
     if problem is not None:
         return problem
@@ -171,6 +177,8 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
         f"limit on {name}: {getattr(found.limits, name) or 'none'} -> {value or 'none'}"
         for name, value in limits.items()
     ]
+    if consumers != found.consumers:
+        changes.append(f"consumers: {', '.join(each.name for each in consumers) or 'none'}")
     return Answer(content.step_epoch(), f"namespace {c.name}: {'; '.join(changes)}", namespace=changed)
 
 

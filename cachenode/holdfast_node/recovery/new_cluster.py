@@ -133,6 +133,7 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             strict_ttl=published.strict_ttl,
             limits=published.limits,
             eviction_policy=published.eviction_policy,
+            consumers=published.consumers,
         )
         if published.replicas:
             space = space._replace(

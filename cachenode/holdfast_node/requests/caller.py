@@ -140,6 +140,11 @@ class Caller:
         return other
 
     @property
+    def is_cleared(self) -> bool:
+        """Whether a service has made its own checks."""
+        return self._is_cleared
+
+    @property
     def name(self) -> str:
         return self._gate.identify(self.claim).name
 

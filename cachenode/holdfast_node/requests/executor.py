@@ -235,6 +235,10 @@ class Executor:
 
     def _shard_of(self, batch: Batch, op: Op) -> Shard | None:
         """The shard that serves the operation. None: the operation was refused."""
+        if op.consumer and self._context.gate.is_active and not batch.caller.is_cleared:
+            what, fields = "use a queue of changes this way: call Changes", {"act": "use a queue"}
+            batch.refuse((op,), batch.caller.denied(what, fields))
+            return None
         shard = self._context.routing.sole(batch.namespace) or self.locate(batch.namespace, op)
         if isinstance(shard, HoldfastError):
             batch.refuse((op,), shard)

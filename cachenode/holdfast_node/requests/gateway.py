@@ -64,7 +64,7 @@ TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
 LOCAL: Final = ""
 """In place of an address: this node."""
-_READS: Final = frozenset(("get", "scan", "get_many"))
+_READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
 class Gateway:

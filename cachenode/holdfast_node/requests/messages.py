@@ -22,7 +22,7 @@ from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.results import ChangePage, OpResult
 
 _REASON_TEXT = {
     Reason.CONDITION_FAILED: "the condition did not hold",
@@ -143,7 +143,7 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
             many={"revisions": revisions, "values": values, "ttl_ms": ttls, "errors": errors},
         )
         return 16 * len(revisions) + sum(map(len, values)) + 128 * len(errors)
-    if page is None and txn is None:
+    if page is None and txn is None and result.changes is None:
         # Puts, gets and similar operations. None and 0 take no bytes on the wire.
         if number or deleted or more:
             results.add(
@@ -167,8 +167,18 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
             add(key=key, value=item.value, revision=item.revision, ttl_ms=item.ttl_ms)
         added.page.next = page.next
         added.page.SetInParent()
+    if result.changes is not None:
+        _fill_changes(added.changes, result.changes, units)
     if txn is not None:
         added.txn.succeeded = txn.succeeded
         for step in txn.results:
             add_result(added.txn.results, 0, step)
     return int(added.ByteSize())
+
+
+def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
+    message.places.start, message.places.end = page.span
+    message.revision, message.is_copy = page.revision, page.is_copy
+    for kind, place, value, revision, ttl_ms in page.changes:
+        key = place if units is None else units.key_at(place)
+        message.changes.add(kind=kind, key=key, value=value, revision=revision, ttl_ms=ttl_ms)

@@ -11,7 +11,7 @@ from holdfast_node import limits
 from holdfast_node.tenants.rates import Upkeep
 
 UPKEEP_COMPARES_MAX: Final = 4
-_UPKEEP: Final = {"delete": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
+_UPKEEP: Final = {"delete": Upkeep.DELETE, "confirm": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
 
 
 def upkeep_of(operation: pb.Operation) -> Upkeep | None:
@@ -52,6 +52,8 @@ def returned_bytes(results: Iterable[pb.Result]) -> int:
             size += sum(map(len, result.many.values))
         elif result.HasField("page"):
             size += result.page.ByteSize()
+        elif result.HasField("changes"):
+            size += result.changes.ByteSize()
         elif result.HasField("txn"):
             size += returned_bytes(result.txn.results)
         else:

@@ -17,7 +17,15 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 from holdfast._shared.network.direct import EOF
 from holdfast.errors import Reason, error
-from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, devices_pb2, placement_pb2, recovery_pb2
+from holdfast.v1 import (
+    access_pb2,
+    backup_pb2,
+    cache_pb2,
+    changes_pb2,
+    devices_pb2,
+    placement_pb2,
+    recovery_pb2,
+)
 
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Method
@@ -33,7 +41,7 @@ REQUEST_BYTES_MAX = 1024
 def methods() -> list[Method]:
     """The methods of both versions, for all public services of a node."""
     pool = DescriptorPool()  # of its own: the default pool also has the messages between nodes
-    ours = (cache_pb2, devices_pb2, placement_pb2, access_pb2, backup_pb2, recovery_pb2)
+    ours = (cache_pb2, changes_pb2, devices_pb2, placement_pb2, access_pb2, backup_pb2, recovery_pb2)
     files = [module.DESCRIPTOR for module in (*ours, health_pb2, reflection_pb2)]
     for file in files:
         _add(pool, file)

@@ -35,6 +35,8 @@ DATA: Final = frozenset(
     (
         "Watch/Watch",
         "Watch/WatchPrefix",
+        "Changes/Take",
+        "Changes/Confirm",
         *(f"Cache/{name}" for name in _ON_KEYS),
         *(f"Devices/{name}" for name in _ON_DEVICES),
     )

@@ -62,6 +62,12 @@ def add_text(response: Any, *, keys_only: bool = False) -> None:
             writer.fill(response)
 
 
+def add_text_to_changes(changes: Sequence[pb.Change]) -> None:
+    writer = _Writer(TEXT_BYTES_MAX)
+    for change in changes:
+        writer.fill(change)
+
+
 def events_with_text(events: Sequence[bytes]) -> list[bytes]:
     """Adds text to the encoded events of a slice. Previous values get the room that is left."""
     writer = _Writer(SLICE_WITH_TEXT_BYTES_MAX - sum(map(len, events)))

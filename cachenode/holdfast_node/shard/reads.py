@@ -399,6 +399,9 @@ class Reads:
                 result = results[i]
                 if isinstance(result, OpResult) and result.page is not None and not result.page.next:
                     results[i] = result._replace(page=result.page._replace(next=end))
+                elif isinstance(result, OpResult) and (page := result.changes) is not None:
+                    span = page.span.intersect(self._entry.range)
+                    results[i] = result._replace(changes=page._replace(span=span))
 
     def _refuse_superseded(self, ops: list[Op], token: Token, results: Results) -> None:
         """Refuses keys that the session has read or written in a later group: that group has newer values."""
@@ -441,6 +444,8 @@ def _values_bytes(result: OpResult) -> int:
     """Of a page or of columns."""
     if result.page is not None:
         return sum([len(item[1]) for item in result.page.items])
+    if result.changes is not None:
+        return sum([len(change.value or b"") for change in result.changes.changes])
     return sum(map(len, result.many.values)) if result.many is not None else 0
 
 

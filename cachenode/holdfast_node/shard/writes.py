@@ -39,7 +39,7 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_node.cache.op import DELETE, PUT_MANY, TXN, Op
 from holdfast_node.cache.results import OpResult, Successes
-from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, QUEUES_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -120,6 +120,10 @@ class Write:
         self.settled = False
         self.waiting: list[Callable[[], None]] | None = None
 
+    def level_needed(self) -> int:
+        """As `level`, but it also looks at each operation."""
+        return QUEUES_LEVEL if any(op.meaning or op.consumer for op in self.ops) else self.level
+
     def when_settled(self, act: Callable[[], None]) -> None:
         """Calls `act` once the outcome is known, which may be now."""
         if self.settled:
@@ -188,8 +192,10 @@ class Writes:
             self._settle(write, moved, group.applied_index)
         elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
             self._settle(write, self._circuit.refusal(), group.applied_index)
-        elif self._shard.state.level < write.level:
-            message = f"the shard has not reached feature level {write.level}: see `holdfast cluster upgrade`"
+        elif self._shard.state.level < QUEUES_LEVEL and self._shard.state.level < (
+            level := write.level_needed()
+        ):
+            message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"
             early = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
         elif self._queue and self._queue[0].is_held and self._has_reserve(write):

@@ -264,7 +264,7 @@ class Policy(_message.Message):
     effect.
     """
     @_builtins.property
-    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Consumer]:
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
         """Level 4."""
 
     def __init__(
@@ -279,7 +279,7 @@ class Policy(_message.Message):
         slice_bytes: _builtins.int = ...,
         slice_keys: _builtins.int = ...,
         epoch: _builtins.int = ...,
-        consumers: _abc.Iterable[Global___Consumer] | None = ...,
+        consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
@@ -288,48 +288,6 @@ class Policy(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Policy: _TypeAlias = Policy  # noqa: Y015
-
-@_typing.final
-class Consumer(_message.Message):
-    """Somebody for whom the shard keeps a queue of changes. See Consumer in cache/policy.py."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    ID_FIELD_NUMBER: _builtins.int
-    NAME_FIELD_NUMBER: _builtins.int
-    PREFIX_FIELD_NUMBER: _builtins.int
-    HASH_BYTES_FIELD_NUMBER: _builtins.int
-    STORES_FIELD_NUMBER: _builtins.int
-    COPIES_FIELD_NUMBER: _builtins.int
-    BYTES_MAX_FIELD_NUMBER: _builtins.int
-    STARTS_OVER_FIELD_NUMBER: _builtins.int
-    id: _builtins.int
-    name: _builtins.str
-    prefix: _builtins.bytes
-    hash_bytes: _builtins.int
-    stores: _builtins.bool
-    copies: _builtins.bool
-    bytes_max: _builtins.int
-    starts_over: _builtins.bool
-    def __init__(
-        self,
-        *,
-        id: _builtins.int = ...,
-        name: _builtins.str = ...,
-        prefix: _builtins.bytes = ...,
-        hash_bytes: _builtins.int = ...,
-        stores: _builtins.bool = ...,
-        copies: _builtins.bool = ...,
-        bytes_max: _builtins.int = ...,
-        starts_over: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___Consumer: _TypeAlias = Consumer  # noqa: Y015
 
 @_typing.final
 class Seal(_message.Message):

@@ -869,6 +869,7 @@ class NamespaceMetadata(_message.Message):
     UNIT_SEPARATOR_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -884,6 +885,10 @@ class NamespaceMetadata(_message.Message):
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
 
+    @_builtins.property
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
+        """Level 4."""
+
     def __init__(
         self,
         *,
@@ -896,10 +901,11 @@ class NamespaceMetadata(_message.Message):
         unit_separator: _builtins.bytes = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str = ...,
+        consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -134,6 +134,7 @@ class PlacementNamespace(_message.Message):
     HASHED_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -149,6 +150,10 @@ class PlacementNamespace(_message.Message):
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
 
+    @_builtins.property
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
+        """Level 4."""
+
     def __init__(
         self,
         *,
@@ -162,10 +167,11 @@ class PlacementNamespace(_message.Message):
         hashed: _builtins.bool = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str = ...,
+        consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -676,6 +682,8 @@ class PlacementSetNamespace(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
+    SET_CONSUMER_FIELD_NUMBER: _builtins.int
+    DROP_CONSUMER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -683,9 +691,14 @@ class PlacementSetNamespace(_message.Message):
     replicas: _builtins.int
     eviction_policy: _builtins.str
     """Level 4. Empty: CLOCK."""
+    drop_consumer: _builtins.str
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. The limits that are present are set; 0 removes one."""
+
+    @_builtins.property
+    def set_consumer(self) -> _types_pb2.Consumer:
+        """Level 4. As in holdfast.v1.SetNamespaceRequest."""
 
     def __init__(
         self,
@@ -697,13 +710,17 @@ class PlacementSetNamespace(_message.Message):
         replicas: _builtins.int | None = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str | None = ...,
+        set_consumer: _types_pb2.Consumer | None = ...,
+        drop_consumer: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__drop_consumer: _TypeAlias = _typing.Literal["drop_consumer"]  # noqa: Y015
+    _WhichOneofArgType__drop_consumer: _TypeAlias = _typing.Literal["_drop_consumer", b"_drop_consumer"]  # noqa: Y015
     _WhichOneofReturnType__eviction: _TypeAlias = _typing.Literal["eviction"]  # noqa: Y015
     _WhichOneofArgType__eviction: _TypeAlias = _typing.Literal["_eviction", b"_eviction"]  # noqa: Y015
     _WhichOneofReturnType__eviction_policy: _TypeAlias = _typing.Literal["eviction_policy"]  # noqa: Y015
@@ -714,6 +731,8 @@ class PlacementSetNamespace(_message.Message):
     _WhichOneofArgType__strict_ttl: _TypeAlias = _typing.Literal["_strict_ttl", b"_strict_ttl"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__budget_bytes) -> _WhichOneofReturnType__budget_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__drop_consumer) -> _WhichOneofReturnType__drop_consumer | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__eviction) -> _WhichOneofReturnType__eviction | None: ...
     @_typing.overload

@@ -43,6 +43,8 @@ class Operation(_message.Message):
     TXN_FIELD_NUMBER: _builtins.int
     GET_MANY_FIELD_NUMBER: _builtins.int
     PUT_MANY_FIELD_NUMBER: _builtins.int
+    TAKE_FIELD_NUMBER: _builtins.int
+    CONFIRM_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Unique within the session and increasing. Required, >= 1."""
     key: _builtins.bytes
@@ -73,6 +75,10 @@ class Operation(_message.Message):
     def get_many(self) -> Global___GetMany: ...
     @_builtins.property
     def put_many(self) -> Global___PutMany: ...
+    @_builtins.property
+    def take(self) -> Global___Take: ...
+    @_builtins.property
+    def confirm(self) -> Global___Confirm: ...
     def __init__(
         self,
         *,
@@ -89,16 +95,168 @@ class Operation(_message.Message):
         txn: Global___Txn | None = ...,
         get_many: Global___GetMany | None = ...,
         put_many: Global___PutMany | None = ...,
+        take: Global___Take | None = ...,
+        confirm: Global___Confirm | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "kind", b"kind", "put", b"put", "put_many", b"put_many", "scan", b"scan", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "kind", b"kind", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "kind", b"kind", "not_after_ms", b"not_after_ms", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "kind", b"kind", "not_after_ms", b"not_after_ms", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "take", "confirm"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___Operation: _TypeAlias = Operation  # noqa: Y015
+
+@_typing.final
+class Take(_message.Message):
+    """Reads a page of a consumer's queue in one shard. Between nodes; clients call Changes.Take."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONSUMER_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    consumer: _builtins.int
+    """Consumer.id."""
+    limit: _builtins.int
+    """1..1000. 0: 1000."""
+    @_builtins.property
+    def places(self) -> Global___Places: ...
+    def __init__(
+        self,
+        *,
+        consumer: _builtins.int = ...,
+        places: Global___Places | None = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "limit", b"limit", "places", b"places"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Take: _TypeAlias = Take  # noqa: Y015
+
+@_typing.final
+class Confirm(_message.Message):
+    """Removes the changes of a ChangePage from the queue in one shard. Between nodes; clients call Changes.Confirm. The
+    result is that of a paged Delete.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONSUMER_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    consumer: _builtins.int
+    revision: _builtins.int
+    @_builtins.property
+    def places(self) -> Global___Places:
+        """As in ChangePage."""
+
+    def __init__(
+        self,
+        *,
+        consumer: _builtins.int = ...,
+        places: Global___Places | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "places", b"places", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Confirm: _TypeAlias = Confirm  # noqa: Y015
+
+@_typing.final
+class ChangePage(_message.Message):
+    """All changes that a shard had queued for these places at this revision."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    is_copy: _builtins.bool
+    """As in ChangesTakeResponse."""
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
+    @_builtins.property
+    def places(self) -> Global___Places: ...
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___Change] | None = ...,
+        places: Global___Places | None = ...,
+        revision: _builtins.int = ...,
+        is_copy: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "is_copy", b"is_copy", "places", b"places", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangePage: _TypeAlias = ChangePage  # noqa: Y015
+
+@_typing.final
+class Change(_message.Message):
+    """The latest change of a key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    KEY_TEXT_FIELD_NUMBER: _builtins.int
+    VALUE_TEXT_FIELD_NUMBER: _builtins.int
+    kind: Global___Event.Kind.ValueType
+    """PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT."""
+    key: _builtins.bytes
+    value: _builtins.bytes
+    """PUT. Also EXPIRED and EVICTED, if the last write had not been confirmed."""
+    revision: _builtins.int
+    """Compare only those of one key."""
+    ttl_ms: _builtins.int
+    """Remaining time to live, ms. 0: does not expire."""
+    key_text: _builtins.str
+    """As in KeyValue."""
+    value_text: _builtins.str
+    def __init__(
+        self,
+        *,
+        kind: Global___Event.Kind.ValueType = ...,
+        key: _builtins.bytes = ...,
+        value: _builtins.bytes | None = ...,
+        revision: _builtins.int = ...,
+        ttl_ms: _builtins.int = ...,
+        key_text: _builtins.str | None = ...,
+        value_text: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "kind", b"kind", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
+    _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
+    _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
+    _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
+    _WhichOneofReturnType__value_text: _TypeAlias = _typing.Literal["value_text"]  # noqa: Y015
+    _WhichOneofArgType__value_text: _TypeAlias = _typing.Literal["_value_text", b"_value_text"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key_text) -> _WhichOneofReturnType__key_text | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value) -> _WhichOneofReturnType__value | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value_text) -> _WhichOneofReturnType__value_text | None: ...
+
+Global___Change: _TypeAlias = Change  # noqa: Y015
 
 @_typing.final
 class GetMany(_message.Message):
@@ -264,6 +422,7 @@ class Put(_message.Message):
     IF_ABSENT_FIELD_NUMBER: _builtins.int
     IF_PRESENT_FIELD_NUMBER: _builtins.int
     RETURN_PREVIOUS_FIELD_NUMBER: _builtins.int
+    CACHED_FIELD_NUMBER: _builtins.int
     value: _builtins.bytes
     """The new value, 0..1 MiB."""
     ttl_ms: _builtins.int
@@ -278,6 +437,10 @@ class Put(_message.Message):
     """Write only if the key exists."""
     return_previous: _builtins.bool
     """Return the value before this write."""
+    cached: _builtins.bool
+    """The value is from the database of a consumer that stores, so that consumer does not get it. BUSY while the key has
+    a change that is not stored yet. Needs feature level 4.
+    """
     def __init__(
         self,
         *,
@@ -287,10 +450,11 @@ class Put(_message.Message):
         if_absent: _builtins.bool = ...,
         if_present: _builtins.bool = ...,
         return_previous: _builtins.bool = ...,
+        cached: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_absent", b"if_absent", "if_present", b"if_present", "if_revision", b"if_revision", "return_previous", b"return_previous", "ttl_ms", b"ttl_ms", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "cached", b"cached", "if_absent", b"if_absent", "if_present", b"if_present", "if_revision", b"if_revision", "return_previous", b"return_previous", "ttl_ms", b"ttl_ms", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -308,6 +472,7 @@ class Delete(_message.Message):
     RETURN_PREVIOUS_FIELD_NUMBER: _builtins.int
     RANGE_FIELD_NUMBER: _builtins.int
     PAGED_FIELD_NUMBER: _builtins.int
+    REMOVES_FIELD_NUMBER: _builtins.int
     if_revision: _builtins.int
     """Delete only if the key's revision is exactly this. Single keys only."""
     return_previous: _builtins.bool
@@ -317,6 +482,8 @@ class Delete(_message.Message):
     `more`, keys may be left: send the next request. In a hashed namespace a range of several units is searched
     among all keys of the shard, up to 4000 for each page. Without `paged` more than that is TOO_MANY_KEYS.
     """
+    removes: _builtins.bool
+    """A consumer that stores gets this delete, also if the key does not exist. Single keys only. Needs feature level 4."""
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """Instead of Operation.key: the keys to delete. Atomic up to 1000 keys of one shard."""
@@ -328,10 +495,11 @@ class Delete(_message.Message):
         return_previous: _builtins.bool = ...,
         range: Global___KeyRange | None = ...,
         paged: _builtins.bool = ...,
+        removes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "range", b"range"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "paged", b"paged", "range", b"range", "return_previous", b"return_previous"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision", "paged", b"paged", "range", b"range", "removes", b"removes", "return_previous", b"return_previous"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -979,6 +1147,7 @@ class Result(_message.Message):
     TXN_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     MANY_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """The operation's sequence. 0: the operation or the whole frame could not be decoded; see the error."""
     revision: _builtins.int
@@ -1015,6 +1184,10 @@ class Result(_message.Message):
     def many(self) -> Global___ManyResults:
         """GetMany and PutMany."""
 
+    @_builtins.property
+    def changes(self) -> Global___ChangePage:
+        """Take."""
+
     def __init__(
         self,
         *,
@@ -1031,10 +1204,11 @@ class Result(_message.Message):
         txn: Global___TxnResult | None = ...,
         value_text: _builtins.str | None = ...,
         many: Global___ManyResults | None = ...,
+        changes: Global___ChangePage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "error", b"error", "many", b"many", "page", b"page", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "error", b"error", "many", b"many", "page", b"page", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "deleted", b"deleted", "error", b"error", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "_value_text", b"_value_text", "changes", b"changes", "deleted", b"deleted", "error", b"error", "many", b"many", "more", b"more", "next", b"next", "number", b"number", "page", b"page", "revision", b"revision", "sequence", b"sequence", "ttl_ms", b"ttl_ms", "txn", b"txn", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
     _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015

@@ -1759,6 +1759,7 @@ class Namespace(_message.Message):
     UNCOUNTED_SHARDS_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """Memory budget for the keys of one shard, counted as len(key) + len(value) + 64. 0: the default."""
@@ -1793,6 +1794,10 @@ class Namespace(_message.Message):
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Absent: none."""
 
+    @_builtins.property
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
+        """Only in answers. At most four."""
+
     def __init__(
         self,
         *,
@@ -1810,10 +1815,11 @@ class Namespace(_message.Message):
         uncounted_shards: _builtins.int = ...,
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str = ...,
+        consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "keys", b"keys", "limits", b"limits", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "keys", b"keys", "limits", b"limits", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1912,6 +1918,8 @@ class SetNamespaceRequest(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     DROP_LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
+    SET_CONSUMER_FIELD_NUMBER: _builtins.int
+    DROP_CONSUMER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
@@ -1920,6 +1928,8 @@ class SetNamespaceRequest(_message.Message):
     dry_run: _builtins.bool
     eviction_policy: _builtins.str
     """As in Namespace. Empty: it stays. It does not change `eviction`."""
+    drop_consumer: _builtins.str
+    """The name of a consumer to remove, with all that it has not confirmed."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """The limits that are present are set; the others stay."""
@@ -1927,6 +1937,12 @@ class SetNamespaceRequest(_message.Message):
     @_builtins.property
     def drop_limits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Limits to remove, by the names of their fields, such as "bytes"."""
+
+    @_builtins.property
+    def set_consumer(self) -> _types_pb2.Consumer:
+        """Adds a consumer, or changes `bytes_max` of the one with this name. A shard keeps its changes from the moment at
+        which it learns of it: once a round of Changes.Take has ended, all do.
+        """
 
     def __init__(
         self,
@@ -1940,10 +1956,12 @@ class SetNamespaceRequest(_message.Message):
         limits: _types_pb2.NamespaceLimits | None = ...,
         drop_limits: _abc.Iterable[_builtins.str] | None = ...,
         eviction_policy: _builtins.str = ...,
+        set_consumer: _types_pb2.Consumer | None = ...,
+        drop_consumer: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "limits", b"limits", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -505,3 +505,55 @@ class NamespaceLimits(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__watches) -> _WhichOneofReturnType__watches | None: ...
 
 Global___NamespaceLimits: _TypeAlias = NamespaceLimits  # noqa: Y015
+
+@_typing.final
+class Consumer(_message.Message):
+    """Somebody for whom a namespace keeps its changes, see Changes. Needs feature level 4."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    STORES_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    BYTES_MAX_FIELD_NUMBER: _builtins.int
+    STARTS_OVER_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    HASH_BYTES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """1..64 characters of [a-z0-9._-]."""
+    prefix: _builtins.bytes
+    """It gets the keys that begin with these bytes. Absent: all."""
+    stores: _builtins.bool
+    """It writes to a database. So it gets only writes that are not `cached`, and deletes with `removes`."""
+    copies: _builtins.bool
+    """It first gets the keys that exist."""
+    bytes_max: _builtins.int
+    """The size of its queue in one shard, counted as the keys are, at least 1 MiB. 0: 64 MiB."""
+    starts_over: _builtins.bool
+    """A full queue is dropped and the keys are copied again; needs `copies`, and excludes `stores`. Default: writes
+    are refused with OUT_OF_SPACE.
+    """
+    id: _builtins.int
+    """Only in answers: never reused."""
+    hash_bytes: _builtins.int
+    """Only in answers: how many bytes of a place come before its key."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        prefix: _builtins.bytes = ...,
+        stores: _builtins.bool = ...,
+        copies: _builtins.bool = ...,
+        bytes_max: _builtins.int = ...,
+        starts_over: _builtins.bool = ...,
+        id: _builtins.int = ...,
+        hash_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Consumer: _TypeAlias = Consumer  # noqa: Y015

@@ -258,7 +258,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         slice_bytes=policy.slice.bytes,
         slice_keys=policy.slice.keys,
         epoch=policy.epoch,
-        consumers=[stored.Consumer(**consumer._asdict()) for consumer in policy.consumers],
+        consumers=map(Consumer.message, policy.consumers),
     )
 
 
@@ -272,7 +272,7 @@ def policy_of(message: stored.Policy) -> Policy:
         Size(message.limit_bytes, message.limit_keys),
         Size(message.slice_bytes, message.slice_keys),
         message.epoch,
-        tuple(Consumer(*(getattr(each, name) for name in Consumer._fields)) for each in message.consumers),
+        tuple(map(Consumer.of, message.consumers)),
     )
     problem = policy.problem()
     if problem:

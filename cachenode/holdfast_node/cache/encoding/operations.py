@@ -39,6 +39,7 @@ from holdfast_node.cache.encoding.bounds import (
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
 from holdfast_node.cache.op import (
     ABSENT,
+    CACHED,
     COMPARE_AND_SET,
     DELETE,
     EITHER,
@@ -49,6 +50,7 @@ from holdfast_node.cache.op import (
     NO_REVISION,
     PRESENT,
     PUT,
+    REMOVAL,
     SCAN,
     TOUCH,
     TXN,
@@ -256,8 +258,9 @@ def _decode_put(sequence: int, message: pb.Operation, data: bytes, units: Units 
     key, not_after = _write_head(message, units)
     value, ttl_ms, if_revision, presence, return_previous = _put("put.", message.put)
     return Op(
-        sequence, PUT, key, not_after, zlib.crc32(data), value, ttl_ms, if_revision, presence, return_previous
-    )
+        sequence, PUT, key, not_after, zlib.crc32(data), value, ttl_ms, if_revision, presence,
+        return_previous, meaning=CACHED * message.put.cached,
+    )  # fmt: skip
 
 
 def _put(prefix: str, part: pb.Put) -> tuple[bytes, int, int, int, bool]:
@@ -289,7 +292,7 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
         if_revision, return_previous = _delete("delete.", part)
         return Op(
             sequence, DELETE, key, not_after, zlib.crc32(data),
-            if_revision=if_revision, return_previous=return_previous,
+            if_revision=if_revision, return_previous=return_previous, meaning=REMOVAL * part.removes,
         )  # fmt: skip
     _no_key("delete.range", message)
     check_known("delete", part)
@@ -297,6 +300,8 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
         raise DecodeError("delete.if_revision", "is for single keys only")
     if part.return_previous:
         raise DecodeError("delete.return_previous", "is for single keys only")
+    if part.removes:
+        raise DecodeError("delete.removes", "is for single keys only")
     span, among = _range("delete.range.", part.range, units)
     return Op(
         sequence, DELETE, b"", _not_after(message), zlib.crc32(data),
@@ -393,7 +398,34 @@ def _decode_txn(sequence: int, message: pb.Operation, data: bytes, units: Units 
         tuple(_step(f"txn.then[{i}]", step, units) for i, step in enumerate(then)),
         tuple(_step(f"txn.otherwise[{i}]", step, units) for i, step in enumerate(otherwise)),
     )
-    return Op(sequence, TXN, b"", _not_after(message), zlib.crc32(data), txn=transaction)
+    meaning = max([step.meaning for step in (*transaction.then, *transaction.otherwise)], default=0)
+    return Op(sequence, TXN, b"", _not_after(message), zlib.crc32(data), txn=transaction, meaning=meaning)
+
+
+def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | None) -> Op:
+    part = message.take
+    span, limit = _queue_range("take", message, part), part.limit or limits.SCAN_ITEMS_MAX
+    if message.not_after_ms:
+        raise DecodeError("not_after_ms", "is for writes only")
+    if limit > limits.SCAN_ITEMS_MAX:
+        raise DecodeError("take.limit", f"may be up to {limits.SCAN_ITEMS_MAX}; it is {limit}")
+    return Op(sequence, SCAN, b"", level=LINEARIZABLE, range=span, limit=limit, consumer=part.consumer)
+
+
+def _decode_confirm(sequence: int, message: pb.Operation, data: bytes, _: Units | None) -> Op:
+    part = message.confirm
+    return Op(
+        sequence, DELETE, b"", _not_after(message), zlib.crc32(data), if_revision=part.revision,
+        range=_queue_range("confirm", message, part), consumer=part.consumer,
+    )  # fmt: skip
+
+
+def _queue_range(name: str, message: pb.Operation, part: pb.Take | pb.Confirm) -> KeyRange:
+    _no_key(name, message)
+    check_known(name, part)
+    if not part.consumer:
+        raise DecodeError(f"{name}.consumer", "is required")
+    return _places(f"{name}.places", part.places)
 
 
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
@@ -418,7 +450,8 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
     kind = step.WhichOneof("kind")
     if kind == "put":
         value, ttl_ms, if_revision, presence, return_previous = _put(field + ".put.", step.put)
-        return Op(0, PUT, key, 0, 0, value, ttl_ms, if_revision, presence, return_previous)
+        meaning = CACHED * step.put.cached
+        return Op(0, PUT, key, 0, 0, value, ttl_ms, if_revision, presence, return_previous, meaning=meaning)
     if kind == "get":
         check_known(field + ".get", step.get)
         if step.get.level or step.get.bound_ms or step.get.or_linearizable:
@@ -426,7 +459,8 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
         return Op(0, GET, key)
     if kind == "delete":
         if_revision, return_previous = _delete(field + ".delete.", step.delete)
-        return Op(0, DELETE, key, if_revision=if_revision, return_previous=return_previous)
+        meaning = REMOVAL * step.delete.removes
+        return Op(0, DELETE, key, if_revision=if_revision, return_previous=return_previous, meaning=meaning)
     if kind == "increment":
         summand, ttl_ms = _increment(field + ".increment.", step.increment)
         return Op(0, INCREMENT, key, ttl_ms=ttl_ms, sum=summand)
@@ -446,4 +480,6 @@ _DECODERS: dict[str, Callable[[int, pb.Operation, bytes, Units | None], Op]] = {
     "txn": _decode_txn,
     "get_many": decode_get_many,
     "put_many": decode_put_many,
+    "take": _decode_take,
+    "confirm": _decode_confirm,
 }

@@ -202,20 +202,7 @@ class Image:
         It covers the logical fields in a fixed order: clock, policy, hand, seal, keys and sessions. Of the
         history it covers only where each line starts; the events follow from the log and the bounds.
         """
-        facts = (
-            self.revision, self.stamp_ms, tuple(map(int, self.policy[:4])), self.hand, self.oldest_revision,
-            self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
-        )  # fmt: skip
-        digest = hashlib.sha256(repr(facts).encode())
-        if self.level:  # at level 0 the digest is compared with that of release 0.1.0
-            digest.update(b"level %d" % self.level)
-        if any(self.policy.limit):
-            digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
-        if self.policy.epoch:
-            digest.update(b"epoch %d" % self.policy.epoch)
-        if self._queues:
-            digest.update(repr((self.policy.consumers, self._queues)).encode())
-        before = 0
+        digest, before = self._head_digest(), 0
         for consumer, records in self._buckets_read():
             if consumer != before:
                 digest.update(b"queue %d" % (before := consumer))
@@ -232,6 +219,22 @@ class Image:
                     yield ""
             yield ""
         yield digest.hexdigest()
+
+    def _head_digest(self) -> hashlib._Hash:
+        facts = (
+            self.revision, self.stamp_ms, tuple(map(int, self.policy[:4])), self.hand, self.oldest_revision,
+            self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
+        )  # fmt: skip
+        digest = hashlib.sha256(repr(facts).encode())
+        if self.level:  # at level 0 the digest is compared with that of release 0.1.0
+            digest.update(b"level %d" % self.level)
+        if any(self.policy.limit):
+            digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
+        if self.policy.epoch:
+            digest.update(b"epoch %d" % self.policy.epoch)
+        if self._queues:
+            digest.update(repr((self.policy.consumers, self._queues)).encode())
+        return digest
 
 
 def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:

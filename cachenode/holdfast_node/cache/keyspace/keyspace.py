@@ -33,8 +33,8 @@ class Keyspace:
     """Records, deadlines and history of one shard."""
 
     __slots__ = (
-        "_queued_events", "buckets", "evicted_total", "evicts_left", "expired_total", "hand", "has_full_queue",
-        "history", "level",
+        "_queued_events", "buckets", "evicted_total", "evicts_left", "expired_total", "hand",
+        "has_full_queue", "history", "level",
         "new_events", "policy", "queues", "revision", "stamp_ms", "visits_left",
     )  # fmt: skip
 

@@ -13,6 +13,7 @@ from holdfast.errors import NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
+from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
@@ -311,6 +312,8 @@ class PlacementAdmin:
             placement_convert.eviction_policy_asked(
                 request.eviction_policy, "eviction_policy", leading.state.level
             ),
+            Consumer.of(request.set_consumer) if request.HasField("set_consumer") else None,
+            request.drop_consumer or None,
         )
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"

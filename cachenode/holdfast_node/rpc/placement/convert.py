@@ -261,6 +261,7 @@ def namespace_message(
         hashed=namespace.hashed,
         limits=limits_message(namespace.limits),
         eviction_policy=namespace.eviction_policy,
+        consumers=[consumer.message() for consumer in namespace.consumers],
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
