@@ -13,7 +13,7 @@ from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
-from tests.integration.process_cluster import ProcessCluster
+from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
 WAITING = {"timeout": 60, "wait_for_ready": True}
@@ -82,7 +82,9 @@ def test_a_copy_and_later_changes_survive_a_split_and_a_restart(cluster, consume
         client.put("a/1", "newest")
         client.delete("a/2000")
     group = command(cluster, "shard locate a/1 -n copied")["group"]
-    command(cluster, f"shard split {group} --middle --wait")
+    eventually(
+        lambda: "error" not in command(cluster, f"shard split {group} --middle --wait", None), "a split"
+    )
     for node in cluster.nodes.values():
         node.kill()
     cluster.start()

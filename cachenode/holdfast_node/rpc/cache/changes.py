@@ -48,7 +48,9 @@ class ChangesService:
         is_new_round = not (start := getattr(request, "from"))
         waits_until = min(answer_at, call.began + is_new_round * request.wait_ms / 1000)
         while True:
-            take = cache_pb2.Take(consumer=consumer.id, places={"start": start}, limit=request.limit)
+            take = cache_pb2.Take(
+                consumer=consumer.id, places=cache_pb2.Places(start=start), limit=request.limit
+            )
             page = (await self._ask(namespace, cache_pb2.Operation(take=take), call)).changes
             start = page.places.end
             if page.changes or page.is_copy or now() >= (answer_at if start else waits_until):
