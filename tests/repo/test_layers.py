@@ -138,6 +138,7 @@ STOPS_AT = {
         "holdfast_node.cache.encoding.columns",
         "holdfast_node.cache.encoding.commands",
         "holdfast_node.cache.encoding.operations",
+        "holdfast_node.cache.policy",
         "holdfast_node.rpc.*",
         "holdfast_node.requests.*",
         "holdfast_node.devices.*",

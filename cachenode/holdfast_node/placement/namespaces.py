@@ -13,18 +13,20 @@ from collections.abc import Sequence
 
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
+from holdfast.units import HASH_BYTES
 
+from holdfast_node.cache.policy import Consumer
 from holdfast_node.config import SHARDS_MAX
-from holdfast_node.limits import MIB
+from holdfast_node.limits import CONSUMERS_MAX, MIB, QUEUE_BYTES_DEFAULT
 from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
 from holdfast_node.placement.cluster import Namespace, Refusal, ShardRow
 from holdfast_node.placement.commands import CreateNamespace, DeleteNamespace, SetNamespace
-from holdfast_node.placement.consumers import changed_consumers
 from holdfast_node.placement.content import Answer, Content, Result
 from holdfast_node.placement.plan import Part
 
 REPLICAS_MAX = 7
 NAMESPACES_MAX = 256
+_QUEUE_BYTES_MIN, _QUEUE_BYTES_MAX = MIB, MIB * MIB
 # The same limits as in the configuration.
 _BOUNDS = {"budget_bytes": (MIB, MIB * MIB), "replicas": (1, REPLICAS_MAX), "unit_parts": (0, 16)}
 
@@ -154,7 +156,7 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
         return unknown_namespace(content, c.name)
     wanted = {name: value for name, value in c._asdict().items() if name != "name" and value is not None}
     limits = wanted.pop("limits", {})
-    consumers = changed_consumers(
+    consumers = _changed_consumers(
         found, wanted.pop("set_consumer", None), wanted.pop("drop_consumer", ""), content.epoch + 1
     )
     if isinstance(consumers, Refusal):
@@ -180,6 +182,41 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if consumers != found.consumers:
         changes.append(f"consumers: {', '.join(each.name for each in consumers) or 'none'}")
     return Answer(content.step_epoch(), f"namespace {c.name}: {'; '.join(changes)}", namespace=changed)
+
+
+def _changed_consumers(
+    namespace: Namespace, asked: Consumer | None, dropped: str, new_id: int
+) -> tuple[Consumer, ...] | Refusal:
+    """Its consumers with the one that is asked for, and without the one with the name `dropped`."""
+    kept = {each.name: each for each in namespace.consumers if each.name != dropped}
+    if asked is None:
+        return tuple(kept.values())
+    old = kept.get(asked.name)
+    asked = asked._replace(
+        id=old.id if old else new_id,
+        hash_bytes=HASH_BYTES * namespace.hashed,
+        bytes_max=asked.bytes_max or (old.bytes_max if old else QUEUE_BYTES_DEFAULT),
+    )
+    kept[asked.name] = asked
+    problems = {
+        "name": not NAMESPACE.match(asked.name) and "use 1..64 characters of [a-z0-9._-]",
+        "prefix": len(asked.prefix) > KEY_BYTES_MAX and f"may have {KEY_BYTES_MAX} bytes",
+        "bytes_max": not _QUEUE_BYTES_MIN <= asked.bytes_max <= _QUEUE_BYTES_MAX
+        and f"must be {_QUEUE_BYTES_MIN}..{_QUEUE_BYTES_MAX}, not {asked.bytes_max}",
+        "starts_over": asked.starts_over
+        and (asked.stores or not asked.copies)
+        and "would lose changes: it needs `copies`, and excludes `stores`",
+    }
+    for field, problem in problems.items():
+        if problem:
+            return Refusal(Reason.INVALID, problem, f"set_consumer.{field}")
+    if old is not None and old._replace(bytes_max=asked.bytes_max) != asked:
+        message = f"consumer {old.name} has other settings, and only bytes_max can change: drop it first"
+        return Refusal(Reason.INVALID, message, "set_consumer")
+    if len(kept) > CONSUMERS_MAX:
+        message = f"namespace {namespace.name} has {CONSUMERS_MAX} consumers, the limit: drop one first"
+        return Refusal(Reason.INVALID, message, "set_consumer")
+    return tuple(kept.values())
 
 
 def delete(content: Content, c: DeleteNamespace) -> Result:
