@@ -76,6 +76,8 @@ class Reason(IntEnum):
     LEADERSHIP_LOST = 22
     UNAUTHENTICATED = 23
     PERMISSION_DENIED = 24
+    UNKNOWN_CONSUMER = 25
+    NOT_STORED = 26
 
 
 class HoldfastError(Exception):

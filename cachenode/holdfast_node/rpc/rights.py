@@ -37,6 +37,7 @@ DATA: Final = frozenset(
         "Watch/WatchPrefix",
         "Changes/Take",
         "Changes/Confirm",
+        "Changes/Wait",
         *(f"Cache/{name}" for name in _ON_KEYS),
         *(f"Devices/{name}" for name in _ON_DEVICES),
     )

@@ -153,6 +153,8 @@ _FINAL = frozenset(
         Reason.WRONG_TYPE,
         Reason.TOO_MANY_KEYS,
         Reason.COMPACTED,
+        Reason.UNKNOWN_CONSUMER,
+        Reason.NOT_STORED,
     }
 )
 

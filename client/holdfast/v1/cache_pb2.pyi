@@ -216,6 +216,7 @@ class Change(_message.Message):
     TTL_MS_FIELD_NUMBER: _builtins.int
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     """PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT."""
     key: _builtins.bytes
@@ -228,6 +229,8 @@ class Change(_message.Message):
     key_text: _builtins.str
     """As in KeyValue."""
     value_text: _builtins.str
+    refusal: _builtins.str
+    """In a Take with `refused`: the reason."""
     def __init__(
         self,
         *,
@@ -238,10 +241,11 @@ class Change(_message.Message):
         ttl_ms: _builtins.int = ...,
         key_text: _builtins.str | None = ...,
         value_text: _builtins.str | None = ...,
+        refusal: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "kind", b"kind", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
@@ -257,6 +261,31 @@ class Change(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__value_text) -> _WhichOneofReturnType__value_text | None: ...
 
 Global___Change: _TypeAlias = Change  # noqa: Y015
+
+@_typing.final
+class RefusedKey(_message.Message):
+    """A key whose change a consumer could not apply."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
+    reason: _builtins.str
+    """For people. Required; cut to 200 bytes. Whoever may read or write the key can see it."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.bytes = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RefusedKey: _TypeAlias = RefusedKey  # noqa: Y015
 
 @_typing.final
 class GetMany(_message.Message):

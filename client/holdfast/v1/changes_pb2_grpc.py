@@ -31,11 +31,15 @@ if _version_not_supported:
 
 
 class ChangesStub(object):
-    """Call any node. Create the consumer with Placement.SetNamespace. Both methods need the right `admin` on the namespace,
-    and feature level 4. Both are safe to retry.
+    """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
+    retry. Take and Confirm need the right `admin` on the namespace.
 
-    Repeat: Take with the last `next`, apply the changes, Confirm the receipt. A change comes again until it is
-    confirmed, and a later change of its key replaces it. Only one caller at a time should take for a consumer.
+    Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
+    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
+    caller at a time should take a range.
+
+    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
+    - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
 
     def __init__(self, channel):
@@ -54,14 +58,23 @@ class ChangesStub(object):
                 request_serializer=holdfast_dot_v1_dot_changes__pb2.ChangesConfirmRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_changes__pb2.ChangesConfirmResponse.FromString,
                 _registered_method=True)
+        self.Wait = channel.unary_unary(
+                '/holdfast.v1.Changes/Wait',
+                request_serializer=holdfast_dot_v1_dot_changes__pb2.ChangesWaitRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_changes__pb2.ChangesWaitResponse.FromString,
+                _registered_method=True)
 
 
 class ChangesServicer(object):
-    """Call any node. Create the consumer with Placement.SetNamespace. Both methods need the right `admin` on the namespace,
-    and feature level 4. Both are safe to retry.
+    """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
+    retry. Take and Confirm need the right `admin` on the namespace.
 
-    Repeat: Take with the last `next`, apply the changes, Confirm the receipt. A change comes again until it is
-    confirmed, and a later change of its key replaces it. Only one caller at a time should take for a consumer.
+    Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
+    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
+    caller at a time should take a range.
+
+    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
+    - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
 
     def Take(self, request, context):
@@ -72,6 +85,18 @@ class ChangesServicer(object):
 
     def Confirm(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Wait(self, request, context):
+        """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
+        to write the key.
+
+        - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key.
+        - DEADLINE_EXCEEDED: the write still waits in a queue.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -89,6 +114,11 @@ def add_ChangesServicer_to_server(servicer, server):
                     request_deserializer=holdfast_dot_v1_dot_changes__pb2.ChangesConfirmRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_changes__pb2.ChangesConfirmResponse.SerializeToString,
             ),
+            'Wait': grpc.unary_unary_rpc_method_handler(
+                    servicer.Wait,
+                    request_deserializer=holdfast_dot_v1_dot_changes__pb2.ChangesWaitRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_changes__pb2.ChangesWaitResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'holdfast.v1.Changes', rpc_method_handlers)
@@ -98,11 +128,15 @@ def add_ChangesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Changes(object):
-    """Call any node. Create the consumer with Placement.SetNamespace. Both methods need the right `admin` on the namespace,
-    and feature level 4. Both are safe to retry.
+    """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
+    retry. Take and Confirm need the right `admin` on the namespace.
 
-    Repeat: Take with the last `next`, apply the changes, Confirm the receipt. A change comes again until it is
-    confirmed, and a later change of its key replaces it. Only one caller at a time should take for a consumer.
+    Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
+    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
+    caller at a time should take a range.
+
+    - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
+    - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
 
     @staticmethod
@@ -149,6 +183,33 @@ class Changes(object):
             '/holdfast.v1.Changes/Confirm',
             holdfast_dot_v1_dot_changes__pb2.ChangesConfirmRequest.SerializeToString,
             holdfast_dot_v1_dot_changes__pb2.ChangesConfirmResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Wait(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Changes/Wait',
+            holdfast_dot_v1_dot_changes__pb2.ChangesWaitRequest.SerializeToString,
+            holdfast_dot_v1_dot_changes__pb2.ChangesWaitResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1920,6 +1920,7 @@ class SetNamespaceRequest(_message.Message):
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     SET_CONSUMER_FIELD_NUMBER: _builtins.int
     DROP_CONSUMER_FIELD_NUMBER: _builtins.int
+    DISCARD_CHANGES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
@@ -1929,7 +1930,8 @@ class SetNamespaceRequest(_message.Message):
     eviction_policy: _builtins.str
     """As in Namespace. Empty: it stays. It does not change `eviction`."""
     drop_consumer: _builtins.str
-    """The name of a consumer to remove, with all that it has not confirmed."""
+    """The name of a consumer to remove. Refused while it has changes that are not confirmed, unless `discard_changes`."""
+    discard_changes: _builtins.bool
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """The limits that are present are set; the others stay."""
@@ -1940,8 +1942,8 @@ class SetNamespaceRequest(_message.Message):
 
     @_builtins.property
     def set_consumer(self) -> _types_pb2.Consumer:
-        """Adds a consumer, or changes `bytes_max` of the one with this name. A shard keeps its changes from the moment at
-        which it learns of it: once a round of Changes.Take has ended, all do.
+        """Adds a consumer, or changes `bytes_max` of the one with this name. The call returns when all shards keep its
+        changes. If it fails with an unknown outcome, repeat it.
         """
 
     def __init__(
@@ -1958,10 +1960,11 @@ class SetNamespaceRequest(_message.Message):
         eviction_policy: _builtins.str = ...,
         set_consumer: _types_pb2.Consumer | None = ...,
         drop_consumer: _builtins.str = ...,
+        discard_changes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -336,7 +336,7 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteNamespace(self, request, context):
-        """Drops a namespace with all its keys.
+        """Drops a namespace with all its keys. Refused while it has consumers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -91,7 +91,7 @@ class PlacementStub:
     CreateNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.CreateNamespaceRequest, _placement_pb2.CreateNamespaceResponse]
     SetNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]
     DeleteNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.DeleteNamespaceRequest, _placement_pb2.DeleteNamespaceResponse]
-    """Drops a namespace with all its keys."""
+    """Drops a namespace with all its keys. Refused while it has consumers."""
     GetPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetPlanningRequest, _placement_pb2.GetPlanningResponse]
     """Policies, limits and pauses of the planner."""
     SetPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetPlanningRequest, _placement_pb2.SetPlanningResponse]
@@ -167,7 +167,7 @@ class PlacementAsyncStub(PlacementStub):
     CreateNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.CreateNamespaceRequest, _placement_pb2.CreateNamespaceResponse]  # type: ignore[assignment]
     SetNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]  # type: ignore[assignment]
     DeleteNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.DeleteNamespaceRequest, _placement_pb2.DeleteNamespaceResponse]  # type: ignore[assignment]
-    """Drops a namespace with all its keys."""
+    """Drops a namespace with all its keys. Refused while it has consumers."""
     GetPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetPlanningRequest, _placement_pb2.GetPlanningResponse]  # type: ignore[assignment]
     """Policies, limits and pauses of the planner."""
     SetPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetPlanningRequest, _placement_pb2.SetPlanningResponse]  # type: ignore[assignment]
@@ -372,7 +372,7 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.DeleteNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.DeleteNamespaceResponse, _abc.Awaitable[_placement_pb2.DeleteNamespaceResponse]]:
-        """Drops a namespace with all its keys."""
+        """Drops a namespace with all its keys. Refused while it has consumers."""
 
     @_abc_1.abstractmethod
     def GetPlanning(

@@ -144,6 +144,10 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     """The caller has no valid API token, and no certificate of a user."""
     REASON_PERMISSION_DENIED: _Reason.ValueType  # 24
     """No role of the caller permits this. Says nothing about whether the key or namespace exists."""
+    REASON_UNKNOWN_CONSUMER: _Reason.ValueType  # 25
+    """The namespace has no such consumer of its changes: it was dropped, or the namespace was replaced."""
+    REASON_NOT_STORED: _Reason.ValueType  # 26
+    """The write is in the cluster, but the database of a consumer has refused it."""
 
 class Reason(_Reason, metaclass=_ReasonEnumTypeWrapper):
     """Why an operation failed, for programs to compare."""
@@ -205,6 +209,10 @@ REASON_UNAUTHENTICATED: Reason.ValueType  # 23
 """The caller has no valid API token, and no certificate of a user."""
 REASON_PERMISSION_DENIED: Reason.ValueType  # 24
 """No role of the caller permits this. Says nothing about whether the key or namespace exists."""
+REASON_UNKNOWN_CONSUMER: Reason.ValueType  # 25
+"""The namespace has no such consumer of its changes: it was dropped, or the namespace was replaced."""
+REASON_NOT_STORED: Reason.ValueType  # 26
+"""The write is in the cluster, but the database of a consumer has refused it."""
 Global___Reason: _TypeAlias = Reason  # noqa: Y015
 
 @_typing.final
@@ -520,6 +528,7 @@ class Consumer(_message.Message):
     STARTS_OVER_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     HASH_BYTES_FIELD_NUMBER: _builtins.int
+    FIGURES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """1..64 characters of [a-z0-9._-]."""
     prefix: _builtins.bytes
@@ -538,6 +547,10 @@ class Consumer(_message.Message):
     """Only in answers: never reused."""
     hash_bytes: _builtins.int
     """Only in answers: how many bytes of a place come before its key."""
+    @_builtins.property
+    def figures(self) -> Global___QueueFigures:
+        """Only in answers of ListNamespaces."""
+
     def __init__(
         self,
         *,
@@ -549,11 +562,60 @@ class Consumer(_message.Message):
         starts_over: _builtins.bool = ...,
         id: _builtins.int = ...,
         hash_bytes: _builtins.int = ...,
+        figures: Global___QueueFigures | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["figures", b"figures"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "figures", b"figures", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Consumer: _TypeAlias = Consumer  # noqa: Y015
+
+@_typing.final
+class QueueFigures(_message.Message):
+    """What waits for a consumer, as the leaders of the shards have last reported it: up to a few seconds old. Shards that
+    Namespace.uncounted_shards counts are missing.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
+    OLDEST_MS_FIELD_NUMBER: _builtins.int
+    FULLNESS_FIELD_NUMBER: _builtins.int
+    UNCOPIED_KEYS_FIELD_NUMBER: _builtins.int
+    COPYING_SHARDS_FIELD_NUMBER: _builtins.int
+    keys: _builtins.int
+    """Changes that are neither confirmed nor refused."""
+    bytes: _builtins.int
+    """Of these and the refused ones."""
+    refused: _builtins.int
+    """Changes that are set aside."""
+    oldest_ms: _builtins.int
+    """No change of `keys` has waited longer, ms. It may be too high by two rounds of the consumer."""
+    fullness: _builtins.float
+    """How full the fullest queue is. 1: it has `bytes_max`."""
+    uncopied_keys: _builtins.int
+    """Keys of the namespace, of any prefix, that the first copy has not reached yet. Compare with Namespace.keys."""
+    copying_shards: _builtins.int
+    """Shards whose first copy has not ended. 0: the copy is complete."""
+    def __init__(
+        self,
+        *,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        refused: _builtins.int = ...,
+        oldest_ms: _builtins.int = ...,
+        fullness: _builtins.float = ...,
+        uncopied_keys: _builtins.int = ...,
+        copying_shards: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "copying_shards", b"copying_shards", "fullness", b"fullness", "keys", b"keys", "oldest_ms", b"oldest_ms", "refused", b"refused", "uncopied_keys", b"uncopied_keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueFigures: _TypeAlias = QueueFigures  # noqa: Y015

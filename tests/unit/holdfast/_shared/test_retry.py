@@ -44,6 +44,8 @@ FINAL = [
     Reason.WRONG_TYPE,
     Reason.TOO_MANY_KEYS,
     Reason.COMPACTED,
+    Reason.UNKNOWN_CONSUMER,
+    Reason.NOT_STORED,
     Reason.UNAUTHENTICATED,
     Reason.PERMISSION_DENIED,
 ]
