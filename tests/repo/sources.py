@@ -18,6 +18,7 @@ PACKAGES = {
     "cli": "holdfast_cli",
     "raft": "holdfast_raft",
     "cachenode": "holdfast_node",
+    "worker": "holdfast_worker",
     "chaos": "holdfast_chaos",
 }
 TEXT = {".py", ".pyi", ".md", ".toml", ".yaml", ".yml", ".proto", ".service", ".json", ".sh", ""}

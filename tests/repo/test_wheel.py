@@ -1,4 +1,4 @@
-"""The wheel has the three packages, nothing from the tests, no planted bug and no switch for one.
+"""The wheel has the packages of the product, nothing from the tests, no planted bug and no switch for one.
 
 The wheel is built once, by the project's own backend, without a network.
 """

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 _GIT: Final = ("git", "-C", str(Path(__file__).parents[3]))
-_FOLDERS: Final = ("client", "cli", "raft", "cachenode", "chaos")
+_FOLDERS: Final = ("client", "cli", "raft", "cachenode", "worker", "chaos")
 
 
 def exists(commit: str) -> bool:

@@ -1,0 +1,37 @@
+"""Where jobs write to. Only the worker's configuration has addresses and secrets; a job has a name."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import holdfast
+
+if TYPE_CHECKING:
+    from holdfast._connect import Connecting
+
+
+@dataclass(frozen=True)
+class Database:
+    """A database. `url` is in SQLAlchemy's form, and includes the password."""
+
+    type: ClassVar[str] = "database"
+    url: str = field(repr=False)
+
+
+@dataclass(frozen=True)
+class Cluster:
+    """Another cluster. The attributes are arguments of `holdfast.connect`."""
+
+    type: ClassVar[str] = "cluster"
+    endpoints: str
+    tls: holdfast.Tls | bool = False
+    api_token: str | Path = field(default="", repr=False)
+
+    def connect(self, **options: Any) -> Connecting:
+        """As `holdfast.connect`. It never uses the credentials that the worker has for its own cluster."""
+        return holdfast.connect(self.endpoints, tls=self.tls, api_token=self.api_token, **options)
+
+
+Destination = Database | Cluster

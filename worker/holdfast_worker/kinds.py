@@ -1,0 +1,25 @@
+"""The table of the kinds of job. A kind's module loads when its first job starts."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Kind(NamedTuple):
+    """A kind of job.
+
+    Attributes:
+        module: has `async def work(run: Run) -> None`; see run.py.
+        destination: the type of destination that its jobs need. Empty: none.
+        format: the newest version of its settings that the module understands.
+    """
+
+    module: str
+    destination: str = ""
+    format: int = 1
+
+
+KINDS: Final = {
+    "write-behind": Kind("holdfast_worker.write_behind.job", "database"),
+    "mirror": Kind("holdfast_worker.mirror.job", "cluster"),
+}

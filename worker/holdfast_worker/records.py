@@ -1,0 +1,110 @@
+"""What is stored about jobs and workers, as JSON. Other programs read it, so fields are only ever added.
+
+Times are ms since 1970, by the clock of the process that wrote them.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from typing import Any, Final
+
+from msgspec import Struct, field
+
+DEFAULT_DESTINATION: Final = "default"
+
+
+def now_ms() -> int:
+    return int(time.time() * 1000)
+
+
+class Job(Struct, frozen=True, kw_only=True):
+    """The definition of a job. Each write of it makes the job start again, with its saved state.
+
+    Attributes:
+        namespace: the one it works on. Only administrators of this namespace can write the job.
+        name: unique in the namespace, with the syntax of a namespace's name.
+        kind: a name in kinds.py.
+        format: the version of `settings`. A worker that knows only older ones leaves the job alone.
+        settings: JSON that the kind defines. Never a secret.
+        destination: a name in the configuration of workers. Empty: the job needs none.
+        consumer: the job's consumer in `namespace`, which is dropped with the job. Empty: it has none.
+        id: tells the job from earlier ones of the same name.
+    """
+
+    namespace: str
+    name: str
+    kind: str
+    format: int = 1
+    settings: dict[str, Any] = {}
+    destination: str = ""
+    consumer: str = ""
+    paused: bool = False
+    id: str = field(default_factory=lambda: secrets.token_hex(8))
+    created_ms: int = field(default_factory=now_ms)
+
+    @property
+    def path(self) -> str:
+        """The end of its keys, and its name in messages."""
+        return f"{self.namespace}/{self.name}"
+
+
+class Progress(Struct, frozen=True, kw_only=True):
+    """What a running job says about its work. None: it does not apply, or is not known.
+
+    Attributes:
+        doing: a few words for people, such as "copying".
+        done: steps of a task that ends, such as the keys of a first copy.
+        total: how many there are, or an estimate.
+        lag_s: the age of the oldest change that has not reached the destination.
+        set_aside: items that the destination has refused, and that wait for an operator.
+        details: JSON that the kind defines, for its own commands.
+    """
+
+    doing: str = ""
+    done: int | None = None
+    total: int | None = None
+    lag_s: float | None = None
+    set_aside: int | None = None
+    details: dict[str, Any] = {}
+
+
+class Status(Struct, frozen=True, kw_only=True):
+    """What the latest holder of a job has written about it.
+
+    Attributes:
+        phase: starting, running, retrying, stopped (until the definition is written again) or done.
+        revision: of the definition that was run.
+        problem: why it is retrying or stopped.
+        since_ms: when the phase began.
+    """
+
+    phase: str
+    revision: int
+    worker: str
+    since_ms: int
+    updated_ms: int
+    problem: str = ""
+    progress: Progress = Progress()
+
+
+class Offer(Struct, frozen=True, kw_only=True):
+    """A destination as others may see it: no address, no secret. Without namespaces, all may use it."""
+
+    type: str
+    namespaces: tuple[str, ...] | None = None
+
+
+class Worker(Struct, frozen=True, kw_only=True):
+    """A running worker.
+
+    Attributes:
+        kinds: kind of job -> the newest format that it knows.
+        namespaces: those that it administers. None: all.
+    """
+
+    name: str
+    version: str = ""
+    kinds: dict[str, int] = {}
+    destinations: dict[str, Offer] = {}
+    namespaces: tuple[str, ...] | None = None

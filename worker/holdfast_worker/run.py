@@ -1,0 +1,96 @@
+"""What a kind of job gets from the worker, and how it answers.
+
+A kind is a module with `async def work(run: Run) -> None`. How that call ends decides what happens next:
+
+    it returns              the job is done, and is not run again
+    it raises StoppedError  the job waits until its definition is written again, as by `holdfast job resume`
+    any other exception     a new call after a pause of up to 5 s; RetryError gives the reason in plain words
+    it is cancelled         pause, delete, a new definition, a lost lease, or the worker stops
+
+Rules for a kind:
+- All jobs and their leases share one event loop, so blocking calls go to threads.
+- A pause counts as effective once the call has ended. So wait for your threads when you are cancelled, and
+  give their calls time limits.
+- The lease decides who works, never whether an effect counts. A worker that was frozen goes on for a moment
+  beside its successor, so each effect must be fenced where it lands.
+- The worker goes on after a recovery of the cluster. A kind that must not, keeps the incarnation and stops.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from holdfast_worker.destinations import Destination
+from holdfast_worker.records import Job, Progress
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+
+Settings = TypeVar("Settings")
+
+
+class RetryError(Exception):
+    """The job cannot work now, but may later. The message names the cause; the worker removes secrets."""
+
+
+class StoppedError(Exception):
+    """The job cannot go on until an operator acts. The message says why, and which command helps."""
+
+
+async def _keep_in_memory(_state: dict[str, Any]) -> None:
+    """For tests of a kind, which need no worker."""
+
+
+@dataclass
+class Run:
+    """One call of a kind's `work`.
+
+    Attributes:
+        job: the definition. It does not change during the call.
+        client: for the job's namespace in the worker's cluster. The worker closes it.
+        destination: of the type that kinds.py names.
+        state: what the job has last saved, on any worker. Empty at first.
+        progress: the latest report. None until the first.
+        items: how many items this call has delivered.
+    """
+
+    job: Job
+    client: Client
+    destination: Destination | None = None
+    state: dict[str, Any] = field(default_factory=dict)
+    store: Callable[[dict[str, Any]], Awaitable[None]] = _keep_in_memory
+    progress: Progress | None = None
+    items: int = 0
+
+    def settings(self, form: type[Settings]) -> Settings:
+        """The job's settings as a dataclass or a Struct. Raises StoppedError if they do not fit."""
+        try:
+            return msgspec.convert(self.job.settings, form)
+        except msgspec.ValidationError as problem:
+            raise StoppedError(
+                f"its settings are invalid: {problem}. Delete it and create it again"
+            ) from None
+
+    async def save(self, state: dict[str, Any]) -> None:
+        """Replaces the saved state, JSON of at most 512 KiB, if this worker still holds the job.
+
+        It is a write to the cluster, so save steps and not each page. Let its exceptions pass.
+        """
+        await self.store(state)
+        self.state = state
+
+    def report(self, **changes: Any) -> None:
+        """Says that the job works, and changes the given fields of `Progress`. It costs no request.
+
+        Call it only after something has succeeded, also if there was nothing to do: it ends the phase
+        `retrying`, and the next failure has the shortest pause again. Others see it within a second.
+        """
+        self.progress = msgspec.structs.replace(self.progress or Progress(), **changes)
+
+    def count(self, items: int) -> None:
+        """Adds delivered items to the job's metric."""
+        self.items += items
