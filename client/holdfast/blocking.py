@@ -27,6 +27,7 @@ from holdfast._process import fork_guard
 from holdfast._process.home_loop import CLOSED, NoLoop, running_loop
 from holdfast._process.not_waiting import waits_by_default
 from holdfast._shared.network.settings import Tls
+from holdfast.changes import BlockingChangeQueues
 from holdfast.client import Client
 from holdfast.devices import BlockingDevices
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
@@ -96,6 +97,7 @@ class BlockingClient(Adapter[Client]):
     get_many = blocking(Client.get_many)
     put_many = blocking(Client.put_many)
     delete = _single(Client.delete)
+    remove = _single(Client.remove)
     compare_and_set = _single(Client.compare_and_set)
     increment = _single(Client.increment)
     touch = _single(Client.touch)
@@ -109,6 +111,11 @@ class BlockingClient(Adapter[Client]):
     def devices(self) -> BlockingDevices:
         """See `Client.devices`."""
         return BlockingDevices(self)
+
+    @property
+    def changes(self) -> BlockingChangeQueues:
+        """See `Client.changes`."""
+        return BlockingChangeQueues(self)
 
     @property
     def namespace(self) -> str:

@@ -66,6 +66,7 @@ from holdfast.types import (
 from holdfast.watch import Watch, WatchDriver
 
 if TYPE_CHECKING:
+    from holdfast.changes import ChangeQueues
     from holdfast.devices import Devices
 
 _BOUNDED = (None, Level.BOUNDED)
@@ -111,6 +112,13 @@ class Client:
         from holdfast.devices import Devices, _remote  # most programs never load them
 
         return Devices(self, _remote.RemoteDevices(self._backend))  # type: ignore[arg-type]  # a session
+
+    @property
+    def changes(self) -> ChangeQueues:
+        """The change queues of the namespace."""
+        from holdfast.changes import ChangeQueues, _remote
+
+        return ChangeQueues(self, _remote.RemoteChanges(self._backend))  # type: ignore[arg-type]
 
     # ---- one key ----
 
@@ -217,7 +225,7 @@ class Client:
         return_previous: bool = False,
         timeout_s: float | None = None,
     ) -> DeleteResult:
-        """Deletes a key.
+        """Deletes a key. Its row in a database stays: see `remove`.
 
         Args:
             key: the key to delete.
@@ -235,6 +243,14 @@ class Client:
         kind = wire.delete(if_revision, return_previous)
         result = await self._write(key, kind, timeout_s)
         return DeleteResult(result.revision, result.deleted, _value(result) if return_previous else None)
+
+    async def remove(
+        self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None
+    ) -> DeleteResult:
+        """As `delete`, and write-behind deletes the key's row, also if the key is not in the cluster."""
+        check_put_conditions(if_revision, False, False)
+        result = await self._write(key, wire.delete(if_revision, False, removes=True), timeout_s)
+        return DeleteResult(result.revision, result.deleted, None)
 
     async def compare_and_set(
         self,

@@ -13,7 +13,7 @@ from typing import Any, Literal, Protocol, Self
 
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.documents import methods, patches
-from holdfast._shared.protocol.argument_types import invalid, real, text, wrong_type
+from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision
 from holdfast.devices._results import Changes, Device, changes_of, device_of
 from holdfast.v1 import devices_pb2 as pb
@@ -112,7 +112,7 @@ class Devices:
             desired=_json(desired, "desired"),
             reported=_json(reported, "reported"),
             labels=_json(labels, "labels"),
-            replace=_flag(replace, "replace"),
+            replace=flag(replace, "replace"),
             if_revision=_revision(if_revision),
             request_id=secrets.token_urlsafe(6),
         )
@@ -141,7 +141,7 @@ class Devices:
             device=text(device, "device"),
             since=_point(since),
             reported=_json(reported, "reported"),
-            replace=_flag(replace, "replace"),
+            replace=flag(replace, "replace"),
             request_id="" if reported is None else secrets.token_urlsafe(6),
         )
         return changes_of(await self._call("Sync", request, timeout_s))
@@ -184,7 +184,7 @@ class Devices:
         request = pb.DevicesListRequest(
             prefix=text(prefix, "prefix"),
             labels={name: text(value, patches.where(("labels", name))) for name, value in wanted.items()},
-            differs=_flag(differs, "differs"),
+            differs=flag(differs, "differs"),
             silent_ms=round(1000 * seconds),
             limit=methods.PAGE_MAX,
         )
@@ -240,9 +240,3 @@ def _point(given: object) -> str:
 
 def _revision(given: int | None) -> int | None:
     return None if given is None else checked_revision("if_revision", given)
-
-
-def _flag(given: object, field: str) -> bool:
-    if not isinstance(given, bool):
-        raise wrong_type(field, "True or False", given)
-    return given

@@ -119,3 +119,10 @@ def text(given: object, field: str) -> str:
 
 def _half_character(exc: UnicodeEncodeError) -> str:
     return f"{exc.object[exc.start]!r} at position {exc.start} is half a character, which UTF-8 cannot store"
+
+
+def flag(given: object, field: str) -> bool:
+    """True or False. Anything else is a mistake: "false" would count as True."""
+    if not isinstance(given, bool):
+        raise wrong_type(field, "True or False", given)
+    return given

@@ -212,7 +212,7 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A step of a transaction. Create it with `Step.get`, `put`, `delete`, `increment` or `touch`.
+    """A step of a transaction. Create it with `Step.get`, `put`, `delete`, `remove`, `increment` or `touch`.
 
     Their arguments are those of the client's methods.
     """
@@ -269,6 +269,12 @@ class Step:
         check_put_conditions(if_revision, False, False)
         raw = key_bytes(key, "txn.key")
         return cls("delete", raw, if_revision=if_revision, return_previous=return_previous)
+
+    @classmethod
+    def remove(cls, key: str | bytes, *, if_revision: int | None = None) -> Step:
+        """Deletes the key, and with write-behind its row."""
+        check_put_conditions(if_revision, False, False)
+        return cls("remove", key_bytes(key, "txn.key"), if_revision=if_revision)
 
     @classmethod
     def increment(

@@ -184,9 +184,9 @@ def put(
     return _kind(TAG_PUT, body.SerializeToString())
 
 
-def delete(if_revision: int | None, return_previous: bool) -> bytes:
+def delete(if_revision: int | None, return_previous: bool, *, removes: bool = False) -> bytes:
     """Operation.delete of one key."""
-    body = pb.Delete(if_revision=if_revision, return_previous=return_previous)
+    body = pb.Delete(if_revision=if_revision, return_previous=return_previous, removes=removes)
     return _kind(TAG_DELETE, body.SerializeToString())
 
 
@@ -274,6 +274,8 @@ def _step(step: Step) -> pb.TxnOperation:
         )
     elif step.kind == "delete":
         message.delete.CopyFrom(pb.Delete(if_revision=step.if_revision, return_previous=step.return_previous))
+    elif step.kind == "remove":
+        message.delete.CopyFrom(pb.Delete(if_revision=step.if_revision, removes=True))
     elif step.kind == "increment":
         message.increment.CopyFrom(
             pb.Increment(

@@ -1,0 +1,312 @@
+"""`client.changes`: checks arguments and names results. `_remote.py` or `_fake.py` makes the calls."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final, Protocol
+
+from holdfast._process.home_loop import HomeLoop
+from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
+from holdfast._shared.protocol.arguments import SCAN_LIMIT_MAX, checked_revision, key_bytes
+from holdfast.changes._follow import Follower, Handled
+from holdfast.changes._results import ChangePage, Consumer, Refusals, Round, consumer_of, page_of
+from holdfast.errors import Reason, error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import ShardMap
+from holdfast.units import EVERYWHERE
+from holdfast.v1 import changes_pb2 as pb
+from holdfast.v1 import placement_pb2
+
+PARALLEL_MAX: Final = 64
+WAIT_S_MAX: Final = 10.0
+REASON_CHARACTERS_MAX: Final = 200
+SLOW_TIMEOUT_S: Final = 10.0
+"""The least default timeout of calls that carry a page, or that wait for all shards."""
+
+
+class Service(Protocol):
+    """holdfast.v1.Changes, and the methods of Placement for consumers."""
+
+    @property
+    def incarnation(self) -> int: ...
+
+    @property
+    def map(self) -> ShardMap: ...
+
+    async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
+        """place: one that the call concerns. Raises HoldfastError."""
+
+
+class _Client(Protocol):
+    """What `ChangeQueues` uses of a `Client`."""
+
+    namespace: str
+    timeout_s: float
+    _home: HomeLoop
+
+    def _timeout(self, timeout_s: float | None) -> float: ...
+
+
+class ChangeQueues:
+    """The consumers of the client's namespace. Each has a queue that keeps changes until it confirms them.
+
+    All methods but `list` and `wait` need the right `admin` on the namespace. Errors are those of `Client`.
+    Where a method takes a `Consumer` instead of a name, it fails if that one was dropped (UNKNOWN_CONSUMER)
+    or the cluster was recovered since (BAD_TOKEN), so no gap goes unnoticed.
+    """
+
+    def __init__(self, client: _Client, service: Service) -> None:
+        self._client, self._service = client, service
+
+    # ---- consumers ----
+
+    async def create(
+        self,
+        name: str,
+        *,
+        prefix: str | bytes = b"",
+        copies: bool = False,
+        stores: bool = False,
+        bytes_max: int | None = None,
+        starts_over: bool = False,
+        timeout_s: float | None = None,
+    ) -> Consumer:
+        """Adds a consumer, which gets every change from now on. It may be repeated, to change `bytes_max`.
+
+        Args:
+            name: 1 to 64 of a-z, 0-9, '.', '_' and '-'. A namespace has at most four consumers.
+            prefix: it gets only these keys.
+            copies: it first gets the keys that exist.
+            stores: it writes to a database. So it gets only writes and removals: no `delete`, expiry or
+                eviction, and nothing that `holdfast.patterns` caches. `wait` waits for it.
+            bytes_max: the size of its queue in each shard, at least 1 MiB. Default: 64 MiB.
+            starts_over: a full queue is dropped and the keys are copied again. Default: it refuses writes.
+            timeout_s: seconds until the call fails.
+        """
+        size = 0 if bytes_max is None else whole(bytes_max, "bytes_max")
+        if bytes_max is not None and not 1 << 20 <= size <= 1 << 40:
+            raise invalid("bytes_max", f"must be 1 MiB to 1 TiB, not {size} bytes")
+        settings: Any = {
+            "name": _name(name),
+            "prefix": octets(prefix, "prefix"),
+            "copies": flag(copies, "copies"),
+            "stores": flag(stores, "stores"),
+            "bytes_max": size,
+            "starts_over": flag(starts_over, "starts_over"),
+        }
+        request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
+        consumers = (await self._call("SetNamespace", request, self._slow(timeout_s))).namespace.consumers
+        return next(consumer_of(each, self._service.incarnation) for each in consumers if each.name == name)
+
+    async def list(self, *, timeout_s: float | None = None) -> builtins.list[Consumer]:
+        """The consumers, each with what waits for it."""
+        found = await self._call("ListNamespaces", placement_pb2.ListNamespacesRequest(), timeout_s)
+        for namespace in found.namespaces:
+            if namespace.name == self._client.namespace:
+                return [consumer_of(each, self._service.incarnation) for each in namespace.consumers]
+        raise error(Reason.UNKNOWN_NAMESPACE, f"there is no namespace {self._client.namespace!r}")
+
+    async def drop(self, name: str, *, discard: bool = False, timeout_s: float | None = None) -> None:
+        """Removes a consumer, if it exists. It is refused while changes wait for it, unless `discard`."""
+        request = placement_pb2.SetNamespaceRequest(
+            name=self._client.namespace, drop_consumer=_name(name), discard_changes=flag(discard, "discard")
+        )
+        await self._call("SetNamespace", request, self._slow(timeout_s))
+
+    # ---- consuming ----
+
+    async def follow(
+        self,
+        consumer: str | Consumer,
+        handle: Callable[[ChangePage], Awaitable[Refusals | None]],
+        *,
+        on_round: Callable[[Round], Awaitable[object]] | None = None,
+        once: bool = False,
+        refused: bool = False,
+        parallel: int = 8,
+        limit: int = SCAN_LIMIT_MAX,
+        wait_s: float = 0.5,
+    ) -> int:
+        """Calls `handle` with each page of changes, and confirms the page when it returns.
+
+        It runs until it is cancelled, and outlasts outages. If `handle` raises, it ends with that exception,
+        and the page stays in the queue. A change may come twice. Run it in one process at a time.
+
+        Args:
+            consumer: or its name.
+            handle: may return {key: reason} for changes that it cannot apply. They are set aside.
+            on_round: is told up to which time all is handled, also while nothing changes.
+            once: return after one round through all keys, and fail in an outage.
+            refused: handle only the changes that are set aside. Needs `once`.
+            parallel: so many pages of different ranges are handled at a time, 1 to 64. As many again are
+                read ahead. A page has about 1 MiB at most.
+            limit: changes in a page, 1 to 1000.
+            wait_s: the length of a round in which nothing changes, 0.01 to 10.
+
+        Returns:
+            With `once`: the time up to which all is handled, in ms since 1970.
+        """
+        if not 1 <= whole(parallel, "parallel") <= PARALLEL_MAX:
+            raise invalid("parallel", f"must be 1 to {PARALLEL_MAX}, not {parallel}")
+        if not 0.01 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
+            raise invalid("wait_s", f"must be 0.01 to {WAIT_S_MAX:g} s, not {wait_s}")
+        if flag(refused, "refused") and not once:
+            raise invalid("refused", "needs once=True: what is refused again would come again at once")
+        request = self._take_request(consumer, limit, refused)
+
+        async def take(places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
+            page = await self._take(request, places, handled, may_wait * wait_s, None)
+            request.consumer_id, request.incarnation = page.consumer_id, page.incarnation
+            return page
+
+        cuts = partial(self._cuts, consumer.prefix if isinstance(consumer, Consumer) else b"")
+        handle, on_round = _awaiting(handle, "handle"), on_round and _awaiting(on_round, "on_round")
+        check = self._client._home.check
+        return await Follower(take, self.confirm, cuts, check, handle, on_round, parallel, once).run()
+
+    async def take(
+        self,
+        consumer: str | Consumer,
+        *,
+        start: bytes = b"",
+        end: bytes = b"",
+        limit: int = SCAN_LIMIT_MAX,
+        wait_s: float = 0,
+        refused: bool = False,
+        timeout_s: float | None = None,
+    ) -> ChangePage:
+        """Reads a page. Its changes stay in the queue until `confirm`. Most programs use `follow` instead.
+
+        Args:
+            consumer: or its name.
+            start: `next` of the page before. Default: begin a round.
+            end: the place before which the round ends. Default: after the last key.
+            limit: changes in the page, 1 to 1000.
+            wait_s: if there is no change, wait for one this long, at most 10 s.
+            refused: only the changes that are set aside, with the reasons.
+            timeout_s: seconds until the call fails.
+        """
+        if not 0 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
+            raise invalid("wait_s", f"must be 0 to {WAIT_S_MAX:g} s, not {wait_s}")
+        places = KeyRange(octets(start, "start"), octets(end, "end"))
+        return await self._take(self._take_request(consumer, limit, refused), places, None, wait_s, timeout_s)
+
+    async def confirm(
+        self, page: ChangePage, refusals: Refusals | None = None, *, timeout_s: float | None = None
+    ) -> int:
+        """Removes a page's changes from the queue, and returns how many. Keys that have changed again stay.
+
+        refusals: {key: reason}. These changes are set aside instead, until a later one replaces them.
+        """
+        if not isinstance(page, ChangePage):
+            raise wrong_type("page", "a page of `take`", page)
+        request = pb.ChangesConfirmRequest(namespace=self._client.namespace, **_receipt(page, refusals))
+        if not page.receipt:
+            return 0
+        return int((await self._call("Confirm", request, self._slow(timeout_s), page.places.start)).confirmed)
+
+    async def wait(self, key: str | bytes, revision: int = 0, *, timeout_s: float | None = None) -> None:
+        """Returns when a write or removal is in the database: all consumers that store have confirmed it.
+
+        Args:
+            key: the key, or the name of a device.
+            revision: that of the write. Default: the latest write before this call.
+            timeout_s: seconds until the call fails. Default: the client's.
+
+        Raises:
+            DeadlineError: it is not stored yet. It stays in the queue, and will be.
+            RefusedError: NOT_STORED: the database has refused it. UNKNOWN_CONSUMER: nobody stores this key.
+        """
+        raw, namespace = key_bytes(key), self._client.namespace
+        request = pb.ChangesWaitRequest(
+            namespace=namespace, key=raw, revision=checked_revision("revision", revision)
+        )
+        await self._call("Wait", request, timeout_s, self._service.map.units_of(namespace).placed(raw))
+
+    # ---- parts ----
+
+    def _take_request(self, consumer: str | Consumer, limit: int, refused: bool) -> pb.ChangesTakeRequest:
+        if not 1 <= whole(limit, "limit") <= SCAN_LIMIT_MAX:
+            raise invalid("limit", f"must be 1 to {SCAN_LIMIT_MAX}, not {limit}")
+        known = consumer if isinstance(consumer, Consumer) else Consumer(consumer)
+        return pb.ChangesTakeRequest(
+            namespace=self._client.namespace,
+            consumer=_name(known.name),
+            consumer_id=known.id,
+            incarnation=known.incarnation,
+            limit=limit,
+            refused=flag(refused, "refused"),
+        )
+
+    async def _take(
+        self,
+        common: pb.ChangesTakeRequest,
+        places: KeyRange,
+        handled: Handled | None,
+        wait_s: float,
+        timeout_s: float | None,
+    ) -> ChangePage:
+        fields = {"from": places.start, **(_receipt(*handled) if handled else {})}
+        request = pb.ChangesTakeRequest(until=places.end, wait_ms=round(1000 * wait_s), **fields)
+        request.MergeFrom(common)
+        # An attempt gets 0.4 of the timeout, and a node waits for half of that at most.
+        limit_s = max(self._slow(None), 5 * wait_s) if timeout_s is None else timeout_s
+        return page_of(await self._call("Take", request, limit_s, places.start))
+
+    def _cuts(self, prefix: bytes, places: KeyRange) -> builtins.list[bytes]:
+        """Where the shards begin that have keys of the prefix in this range, but for the first."""
+        known, namespace = self._service.map, self._client.namespace
+        wanted = known.units_of(namespace).places_of(KeyRange.of_prefix(prefix)) or EVERYWHERE
+        return [shard.range.start for shard in known.overlapping(namespace, places.intersect(wanted))[1:]]
+
+    def _slow(self, timeout_s: float | None) -> float:
+        return max(self._client.timeout_s, SLOW_TIMEOUT_S) if timeout_s is None else timeout_s
+
+    async def _call(
+        self, method: str, request: Any, timeout_s: float | None, place: bytes | None = None
+    ) -> Any:
+        self._client._home.check()
+        return await self._service.call(method, request, self._client._timeout(timeout_s), place)
+
+
+def _name(given: str) -> str:
+    if not text(given, "consumer"):
+        raise invalid("consumer", "needs a name")
+    return given
+
+
+def _receipt(page: ChangePage, refusals: Refusals | None) -> dict[str, Any]:
+    """The fields that confirm a page. A mistaken key would confirm the change that was meant."""
+    if refusals is None:
+        return {"receipt": page.receipt}
+    if not isinstance(refusals, Mapping):
+        raise wrong_type("refusals", "None or {key: reason}", refusals)
+    keys, listed = {change.key for change in page.changes}, []
+    for key, reason in refusals.items():
+        if (raw := key_bytes(key, "refusals")) not in keys:
+            raise invalid("refusals", f"{key!r} is not a key of the page")
+        shown = str(reason)[:REASON_CHARACTERS_MAX].encode(errors="replace").decode()
+        listed.append({"key": raw, "reason": shown or "no reason was given"})
+    return {"receipt": page.receipt, "refusals": listed}
+
+
+def _awaiting(function: Callable[[Any], Any], field: str) -> Callable[[Any], Awaitable[Any]]:
+    """Accepts a plain function too."""
+    if not callable(function):
+        raise wrong_type(field, "a function", function)
+
+    async def call(argument: Any) -> Any:
+        try:
+            result = function(argument)
+            return await result if inspect.isawaitable(result) else result
+        except asyncio.CancelledError as problem:
+            if (task := asyncio.current_task()) and task.cancelling():
+                raise
+            # Its range would end without a word, while the others go on.
+            raise RuntimeError(f"`{field}` has awaited something that was cancelled") from problem
+
+    return call

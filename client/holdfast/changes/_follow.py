@@ -1,0 +1,132 @@
+"""The loop of a consumer: goes round the ranges of a namespace in parallel, until it is cancelled.
+
+Invariants:
+- The ranges are disjoint and cover all places. Each has one task, which hands out one page at a time. So the
+  changes of a key are handled in their order.
+- A page is confirmed only after it was handled, and before its range is taken again.
+- Ranges only follow the shard map to share the work. Nodes serve any range, so an outdated map does no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import count, pairwise
+from typing import Final, TypeVar
+
+from holdfast._shared import retry
+from holdfast.changes._results import ChangePage, Refusals, Round
+from holdfast.errors import HoldfastError
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
+
+log = logging.getLogger("holdfast.changes")
+
+T = TypeVar("T")
+
+PAUSE_MS_MAX: Final = 1000.0
+Handled = tuple[ChangePage, Refusals | None]
+"""A page that is yet to be confirmed."""
+
+
+@dataclass
+class Follower:
+    """See the module docstring.
+
+    Attributes:
+        take: given a range, the page to confirm first, and whether it may wait.
+        cuts: where the shards inside a range begin.
+        check: raises if the client is closed.
+    """
+
+    take: Callable[[KeyRange, Handled | None, bool], Awaitable[ChangePage]]
+    confirm: Callable[[ChangePage, Refusals | None], Awaitable[int]]
+    cuts: Callable[[KeyRange], list[bytes]]
+    check: Callable[[], None]
+    handle: Callable[[ChangePage], Awaitable[Refusals | None]]
+    on_round: Callable[[Round], Awaitable[object]] | None
+    parallel: int
+    once: bool
+
+    def __post_init__(self) -> None:
+        self._complete_ms = {EVERYWHERE: 0}
+        self._tasks = asyncio.TaskGroup()
+
+    async def run(self) -> int:
+        """Returns `Round.all_complete_ms`. Raises the first exception of any range."""
+        try:
+            async with self._tasks:
+                self._tasks.create_task(self._follow(EVERYWHERE))
+        except BaseExceptionGroup as group:
+            first = group.exceptions[0]
+        else:
+            return min(self._complete_ms.values())
+        raise first
+
+    async def _follow(self, places: KeyRange) -> None:
+        handled: Handled | None = None
+        while True:
+            if len(parts := self._divide(places)) > 1:
+                await self._confirm(handled)
+                handled, places = None, parts[0]
+                for part in parts[1:]:
+                    self._tasks.create_task(self._follow(part))
+            handled, complete_ms = await self._round(places, handled)
+            self._complete_ms[places] = complete_ms = max(complete_ms, self._complete_ms[places])
+            if self.once:
+                await self._confirm(handled)
+            if self.on_round is not None:
+                await self.on_round(Round(places, complete_ms, min(self._complete_ms.values())))
+            if self.once:
+                return
+
+    def _divide(self, places: KeyRange) -> list[KeyRange]:
+        """Gives each shard of the range its own, as far as `parallel` allows."""
+        starts = [places.start, *self.cuts(places)]
+        wanted = min(len(starts), self.parallel - len(self._complete_ms) + 1)
+        bounds = [starts[n * len(starts) // wanted] for n in range(wanted)]
+        parts = [KeyRange(start, end) for start, end in pairwise([*bounds, places.end])]
+        self._complete_ms |= dict.fromkeys(parts, self._complete_ms.pop(places))
+        return parts
+
+    async def _round(self, places: KeyRange, handled: Handled | None) -> tuple[Handled | None, int]:
+        """Returns the last page, which the next Take confirms, and the time up to which all was handled."""
+        may_wait = not self.once and self._complete_ms[places] > 0
+        page = await self._insist(partial(self.take, places, handled, may_wait))
+        handled, complete_ms = None, page.complete_ms
+        while page.next:  # the next page travels while this one is handled
+            take = partial(self.take, KeyRange(page.next, places.end), handled, False)
+            coming = self._tasks.create_task(self._insist(take))
+            handled = await self._handle(page)
+            page = await coming
+            complete_ms = min(complete_ms, page.complete_ms)
+        confirming = handled and self._tasks.create_task(self._confirm(handled))
+        handled = await self._handle(page)
+        if confirming:
+            await confirming
+        return handled, complete_ms
+
+    async def _handle(self, page: ChangePage) -> Handled | None:
+        return (page, await self.handle(page)) if page.changes or page.is_copy else None
+
+    async def _confirm(self, handled: Handled | None) -> None:
+        if handled is not None:
+            await self._insist(partial(self.confirm, *handled))
+
+    async def _insist(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeats a call for as long as the cluster is not available. With `once` it fails instead."""
+        for attempt in count(1):
+            try:
+                return await call()
+            except HoldfastError as problem:
+                self.check()
+                if self.once or not retry.may_pass(problem.reason):
+                    raise
+                level = logging.WARNING if attempt == 1 else logging.INFO
+                log.log(level, "changes wait until the cluster answers: %s", problem)
+            await asyncio.sleep(retry.backoff_ms(attempt, random.random(), PAUSE_MS_MAX) / 1000)
+        raise AssertionError("the loop has no end")

@@ -1,0 +1,55 @@
+"""Makes the calls of `client.changes`, first at the leader of the shard, which need not forward."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+from holdfast._session import unary
+from holdfast._session.session import Session
+from holdfast.shardmap import ShardMap
+from holdfast.v1 import changes_pb2, placement_pb2
+
+MAP_EVERY_S: Final = 5.0
+_METHODS: Final[dict[str, tuple[str, Any]]] = {
+    "Take": ("Changes", changes_pb2.ChangesTakeResponse),
+    "Confirm": ("Changes", changes_pb2.ChangesConfirmResponse),
+    "Wait": ("Changes", changes_pb2.ChangesWaitResponse),
+    "SetNamespace": ("Placement", placement_pb2.SetNamespaceResponse),
+    "ListNamespaces": ("Placement", placement_pb2.ListNamespacesResponse),
+}
+
+
+class RemoteChanges:
+    """`_client.Service` over a session."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._map_at = time.monotonic() + MAP_EVERY_S
+
+    @property
+    def incarnation(self) -> int:
+        return self._session.token.incarnation
+
+    @property
+    def map(self) -> ShardMap:
+        """Answers name neither leaders nor new shards, so a consumer renews its map now and then."""
+        now = time.monotonic()
+        if now >= self._map_at:
+            self._session.refresh_map()
+            self._map_at = now + MAP_EVERY_S
+        return self._session.map
+
+    async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
+        session, (service, response) = self._session, _METHODS[method]
+        shard = None if place is None else self.map.at(request.namespace, place)
+        data = request.SerializeToString()
+        answer = await unary.call(
+            session,
+            f"/holdfast.v1.{service}/{method}",
+            data,
+            timeout_s,
+            node=(shard.leader or shard.replicas[0].node) if shard else 0,
+            repeated=(lambda _: data) if method in ("Confirm", "SetNamespace") else None,
+        )
+        return response.FromString(answer)

@@ -1,0 +1,145 @@
+"""What the methods of `client.changes` return."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from holdfast.keys import KeyRange
+from holdfast.types import EventKind
+from holdfast.v1 import changes_pb2, types_pb2
+
+Refusals = Mapping[bytes, str]
+"""The keys of a page that could not be applied, each with the reason."""
+
+_KINDS: Final = {int(kind): kind for kind in EventKind}
+
+
+class Backlog(NamedTuple):
+    """What waits for a consumer. The figures are up to a few seconds old.
+
+    Attributes:
+        keys: changes that are neither confirmed nor refused.
+        bytes: the size of these and of the refused ones.
+        refused: changes that are set aside.
+        oldest_ms: no change of `keys` has waited longer.
+        fullness: of the fullest shard's queue, from 0 to 1.
+        uncopied_keys: keys of the namespace, of any prefix, that the first copy has not reached.
+        copying_shards: shards whose first copy has not ended.
+    """
+
+    keys: int = 0
+    bytes: int = 0
+    refused: int = 0
+    oldest_ms: int = 0
+    fullness: float = 0.0
+    uncopied_keys: int = 0
+    copying_shards: int = 0
+
+
+class Consumer(NamedTuple):
+    """A reader for which a namespace keeps its changes. The settings are those of `ChangeQueues.create`.
+
+    Attributes:
+        id: never reused. A consumer that is dropped and created again has another.
+        incarnation: of the cluster. It changes with a recovery, which may lose changes.
+        backlog: only from `ChangeQueues.list`.
+    """
+
+    name: str
+    id: int = 0
+    incarnation: int = 0
+    prefix: bytes = b""
+    stores: bool = False
+    copies: bool = False
+    bytes_max: int = 0
+    starts_over: bool = False
+    backlog: Backlog = Backlog()
+
+
+class Change(NamedTuple):
+    """The latest change of a key.
+
+    Attributes:
+        kind: PUT, DELETED, EXPIRED or EVICTED. A consumer that stores gets only the first two.
+        value: of a PUT. EXPIRED and EVICTED have it if the last write had not been confirmed.
+        revision: compare only those of one key.
+        ttl_ms: the time that the key had left; 0: it does not expire.
+        refusal: the reason, for a change that was set aside.
+    """
+
+    kind: EventKind
+    key: bytes
+    value: bytes | None
+    revision: int
+    ttl_ms: int = 0
+    refusal: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePage:
+    """All changes that one shard had queued for a range. No key is in it twice.
+
+    Attributes:
+        places: the range. In an ordered namespace places are keys; see `holdfast.units`.
+        is_copy: it is part of a copy, so the range has no other keys of the consumer's prefix.
+        next: `start` for the next page. Empty: the round has ended.
+        complete_ms: every change of the range that was acknowledged before this time is in this page or was
+            handled earlier. By the shard's clock, in ms since 1970.
+        receipt: what `ChangeQueues.confirm` sends. Empty: there is nothing to confirm.
+    """
+
+    changes: tuple[Change, ...]
+    places: KeyRange
+    is_copy: bool
+    next: bytes
+    complete_ms: int
+    consumer_id: int
+    incarnation: int
+    receipt: bytes = field(repr=False)
+
+
+class Round(NamedTuple):
+    """`ChangeQueues.follow` has gone through a range once more.
+
+    Attributes:
+        places: the range. Ranges are divided when their shards are.
+        complete_ms: every change of the range that was acknowledged before this time was handled, or
+            replaced by a later one that is still to come. In ms since 1970.
+        all_complete_ms: the same for the whole namespace. 0: a range has not ended its first round.
+    """
+
+    places: KeyRange
+    complete_ms: int
+    all_complete_ms: int
+
+
+def consumer_of(message: types_pb2.Consumer, incarnation: int) -> Consumer:
+    settings = {name: getattr(message, name) for name in Consumer._fields if hasattr(message, name)}
+    backlog = Backlog(*(getattr(message.figures, name) for name in Backlog._fields))
+    return Consumer(**settings, incarnation=incarnation, backlog=backlog)
+
+
+def page_of(response: changes_pb2.ChangesTakeResponse) -> ChangePage:
+    changes = [
+        Change(
+            _KINDS[each.kind],
+            each.key,
+            each.value if each.HasField("value") else None,
+            each.revision,
+            each.ttl_ms,
+            each.refusal,
+        )
+        for each in response.changes
+    ]
+    return ChangePage(
+        tuple(changes),
+        KeyRange(response.places.start, response.places.end),
+        response.is_copy,
+        response.next,
+        response.complete_ms,
+        response.consumer_id,
+        response.incarnation,
+        response.receipt,
+    )
