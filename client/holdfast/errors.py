@@ -78,6 +78,7 @@ class Reason(IntEnum):
     PERMISSION_DENIED = 24
     UNKNOWN_CONSUMER = 25
     NOT_STORED = 26
+    READ_ONLY = 27
 
 
 class HoldfastError(Exception):

@@ -155,6 +155,7 @@ _FINAL = frozenset(
         Reason.COMPACTED,
         Reason.UNKNOWN_CONSUMER,
         Reason.NOT_STORED,
+        Reason.READ_ONLY,
     }
 )
 

@@ -45,6 +45,7 @@ class Operation(_message.Message):
     PUT_MANY_FIELD_NUMBER: _builtins.int
     TAKE_FIELD_NUMBER: _builtins.int
     CONFIRM_FIELD_NUMBER: _builtins.int
+    MIRROR_STEP_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Unique within the session and increasing. Required, >= 1."""
     key: _builtins.bytes
@@ -79,6 +80,8 @@ class Operation(_message.Message):
     def take(self) -> Global___Take: ...
     @_builtins.property
     def confirm(self) -> Global___Confirm: ...
+    @_builtins.property
+    def mirror_step(self) -> Global___MirrorStep: ...
     def __init__(
         self,
         *,
@@ -97,12 +100,13 @@ class Operation(_message.Message):
         put_many: Global___PutMany | None = ...,
         take: Global___Take | None = ...,
         confirm: Global___Confirm | None = ...,
+        mirror_step: Global___MirrorStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "kind", b"kind", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "kind", b"kind", "mirror_step", b"mirror_step", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "kind", b"kind", "not_after_ms", b"not_after_ms", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "take", "confirm"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "take", "confirm", "mirror_step"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -286,6 +290,167 @@ class RefusedKey(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RefusedKey: _TypeAlias = RefusedKey  # noqa: Y015
+
+@_typing.final
+class MirrorStep(_message.Message):
+    """A write to the places of one shard that is part of a mirror. Between nodes; clients call Mirrors. Result.value is a
+    MirrorStepResult.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Action:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _ActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[MirrorStep._Action.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        ACTION_UNSPECIFIED: MirrorStep._Action.ValueType  # 0
+        """Changes nothing."""
+        ACTION_APPLY: MirrorStep._Action.ValueType  # 1
+        """Applies a page, or a part of one."""
+        ACTION_COMPARE: MirrorStep._Action.ValueType  # 2
+        """As APPLY with `dry_run`."""
+        ACTION_RENUMBER: MirrorStep._Action.ValueType  # 3
+        """Raises the revisions of the keys to `revision`."""
+        ACTION_RENEW: MirrorStep._Action.ValueType  # 4
+        """As Mirrors.Renew."""
+
+    class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
+    ACTION_UNSPECIFIED: MirrorStep.Action.ValueType  # 0
+    """Changes nothing."""
+    ACTION_APPLY: MirrorStep.Action.ValueType  # 1
+    """Applies a page, or a part of one."""
+    ACTION_COMPARE: MirrorStep.Action.ValueType  # 2
+    """As APPLY with `dry_run`."""
+    ACTION_RENUMBER: MirrorStep.Action.ValueType  # 3
+    """Raises the revisions of the keys to `revision`."""
+    ACTION_RENEW: MirrorStep.Action.ValueType  # 4
+    """As Mirrors.Renew."""
+
+    ACTION_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPLETE_MS_FIELD_NUMBER: _builtins.int
+    ASKED_MS_FIELD_NUMBER: _builtins.int
+    action: Global___MirrorStep.Action.ValueType
+    is_copy: _builtins.bool
+    revision: _builtins.int
+    complete_ms: _builtins.int
+    asked_ms: _builtins.int
+    @_builtins.property
+    def places(self) -> Global___Places: ...
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """What the caller knows of the namespace. A shard with other settings answers BUSY."""
+
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]:
+        """As in MirrorsApplyRequest and its page."""
+
+    def __init__(
+        self,
+        *,
+        action: Global___MirrorStep.Action.ValueType = ...,
+        places: Global___Places | None = ...,
+        mirror: _types_pb2.Mirror | None = ...,
+        changes: _abc.Iterable[Global___Change] | None = ...,
+        is_copy: _builtins.bool = ...,
+        revision: _builtins.int = ...,
+        complete_ms: _builtins.int = ...,
+        asked_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror", "places", b"places"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "asked_ms", b"asked_ms", "changes", b"changes", "complete_ms", b"complete_ms", "is_copy", b"is_copy", "mirror", b"mirror", "places", b"places", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorStep: _TypeAlias = MirrorStep  # noqa: Y015
+
+@_typing.final
+class MirrorStepResult(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NEXT_FIELD_NUMBER: _builtins.int
+    CLOCK_MS_FIELD_NUMBER: _builtins.int
+    OVERWRITTEN_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
+    RANGE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    next: _builtins.bytes
+    """The step has ended before this place. Empty: it is complete."""
+    clock_ms: _builtins.int
+    """As in MirrorsApplyResponse."""
+    overwritten: _builtins.int
+    deleted: _builtins.int
+    revision: _builtins.int
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
+    @_builtins.property
+    def range(self) -> Global___MirrorRange:
+        """Without an action: the state of the places, and the highest revision that the shard has or has seen in a page."""
+
+    def __init__(
+        self,
+        *,
+        next: _builtins.bytes = ...,
+        clock_ms: _builtins.int = ...,
+        overwritten: _builtins.int = ...,
+        deleted: _builtins.int = ...,
+        replaced: _abc.Iterable[Global___Change] | None = ...,
+        range: Global___MirrorRange | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["range", b"range"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_ms", b"clock_ms", "deleted", b"deleted", "next", b"next", "overwritten", b"overwritten", "range", b"range", "replaced", b"replaced", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorStepResult: _TypeAlias = MirrorStepResult  # noqa: Y015
+
+@_typing.final
+class MirrorRange(_message.Message):
+    """How far a mirror has come in a range."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACES_FIELD_NUMBER: _builtins.int
+    IS_COPIED_FIELD_NUMBER: _builtins.int
+    COMPLETE_MS_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    is_copied: _builtins.bool
+    """False: its first copy is not complete, and the times are 0."""
+    complete_ms: _builtins.int
+    """It has every change that the source acknowledged before this time. By the source's clock, ms since 1970."""
+    age_ms: _builtins.int
+    """At most so long ago, by this cluster's clock."""
+    keys: _builtins.int
+    """In this shard."""
+    @_builtins.property
+    def places(self) -> Global___Places: ...
+    def __init__(
+        self,
+        *,
+        places: Global___Places | None = ...,
+        is_copied: _builtins.bool = ...,
+        complete_ms: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
+        keys: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "complete_ms", b"complete_ms", "is_copied", b"is_copied", "keys", b"keys", "places", b"places"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorRange: _TypeAlias = MirrorRange  # noqa: Y015
 
 @_typing.final
 class GetMany(_message.Message):

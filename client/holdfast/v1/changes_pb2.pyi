@@ -98,6 +98,7 @@ class ChangesTakeResponse(_message.Message):
     COMPLETE_MS_FIELD_NUMBER: _builtins.int
     CONSUMER_ID_FIELD_NUMBER: _builtins.int
     CONFIRMED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
     is_copy: _builtins.bool
     receipt: _builtins.bytes
     """To be confirmed, also if there are no changes. Absent: there is nothing to confirm."""
@@ -113,6 +114,8 @@ class ChangesTakeResponse(_message.Message):
     """Consumer.id."""
     confirmed: _builtins.int
     """For the request's `receipt`, as in ChangesConfirmResponse."""
+    revision: _builtins.int
+    """Of the shard, when the page was taken. Of two pages that have the same place, the later one has no lower revision."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.Change]:
         """Of one shard, in the order of their keys' places."""
@@ -135,10 +138,11 @@ class ChangesTakeResponse(_message.Message):
         complete_ms: _builtins.int = ...,
         consumer_id: _builtins.int = ...,
         confirmed: _builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "next", b"next", "places", b"places", "receipt", b"receipt"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

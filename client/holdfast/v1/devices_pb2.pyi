@@ -119,6 +119,9 @@ class DevicesGetResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     DOCUMENT_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    age_ms: _builtins.int
+    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
     @_builtins.property
     def document(self) -> Global___DeviceDocument:
         """Absent: there is none."""
@@ -127,10 +130,11 @@ class DevicesGetResponse(_message.Message):
         self,
         *,
         document: Global___DeviceDocument | None = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "document", b"document"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -314,8 +318,11 @@ class DevicesListResponse(_message.Message):
 
     DOCUMENTS_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty: this is the last page."""
+    age_ms: _builtins.int
+    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
     @_builtins.property
     def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]: ...
     def __init__(
@@ -323,10 +330,11 @@ class DevicesListResponse(_message.Message):
         *,
         documents: _abc.Iterable[Global___DeviceDocument] | None = ...,
         next: _builtins.bytes = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "next", b"next"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -380,6 +388,7 @@ class DevicesSyncResponse(_message.Message):
     POINT_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     patch: _builtins.str
     """A patch with exactly the desired fields that were set or deleted after `since`. Empty: none."""
     point: _builtins.str
@@ -388,6 +397,8 @@ class DevicesSyncResponse(_message.Message):
     """`since` is empty or not known, so `patch` is the whole section: drop all settings before applying it."""
     request_id: _builtins.str
     """That of the request."""
+    age_ms: _builtins.int
+    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
     def __init__(
         self,
         *,
@@ -395,10 +406,11 @@ class DevicesSyncResponse(_message.Message):
         point: _builtins.str = ...,
         full: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["full", b"full", "patch", b"patch", "point", b"point", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "patch", b"patch", "point", b"point", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -441,12 +453,15 @@ class DevicesWatchResponse(_message.Message):
     POINT_FIELD_NUMBER: _builtins.int
     FULL_FIELD_NUMBER: _builtins.int
     MISSING_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     patch: _builtins.str
     """As in Sync, each since the response before."""
     point: _builtins.str
     full: _builtins.bool
     missing: _builtins.bool
     """There is no document, so the section counts as empty. The watch goes on."""
+    age_ms: _builtins.int
+    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
     def __init__(
         self,
         *,
@@ -454,10 +469,11 @@ class DevicesWatchResponse(_message.Message):
         point: _builtins.str = ...,
         full: _builtins.bool = ...,
         missing: _builtins.bool = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["full", b"full", "missing", b"missing", "patch", b"patch", "point", b"point"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "missing", b"missing", "patch", b"patch", "point", b"point"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

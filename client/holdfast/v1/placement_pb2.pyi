@@ -1760,6 +1760,8 @@ class Namespace(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     CONSUMERS_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     """Memory budget for the keys of one shard, counted as len(key) + len(value) + 64. 0: the default."""
@@ -1790,6 +1792,10 @@ class Namespace(_message.Message):
     Empty: CLOCK. Requests may also say "clock", or "default" for the best policy that the cluster has. It is kept
     but has no effect while `eviction` is NOEVICT.
     """
+    home: _builtins.int
+    """Only in answers and backups: tells its device documents from copies that were written elsewhere. 0: it was created
+    before feature level 4.
+    """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Absent: none."""
@@ -1797,6 +1803,10 @@ class Namespace(_message.Message):
     @_builtins.property
     def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
         """Only in answers. At most four."""
+
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """Only in answers and backups. Absent: it has no part in a mirror."""
 
     def __init__(
         self,
@@ -1816,10 +1826,12 @@ class Namespace(_message.Message):
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str = ...,
         consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
+        mirror: _types_pb2.Mirror | None = ...,
+        home: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "keys", b"keys", "limits", b"limits", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "bytes", b"bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "keys", b"keys", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "shards", b"shards", "strict_ttl", b"strict_ttl", "uncounted_shards", b"uncounted_shards", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -148,6 +148,8 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     """The namespace has no such consumer of its changes: it was dropped, or the namespace was replaced."""
     REASON_NOT_STORED: _Reason.ValueType  # 26
     """The write is in the cluster, but the database of a consumer has refused it."""
+    REASON_READ_ONLY: _Reason.ValueType  # 27
+    """The namespace is a mirror, or has a successor. The message names the cluster that takes its writes."""
 
 class Reason(_Reason, metaclass=_ReasonEnumTypeWrapper):
     """Why an operation failed, for programs to compare."""
@@ -213,6 +215,8 @@ REASON_UNKNOWN_CONSUMER: Reason.ValueType  # 25
 """The namespace has no such consumer of its changes: it was dropped, or the namespace was replaced."""
 REASON_NOT_STORED: Reason.ValueType  # 26
 """The write is in the cluster, but the database of a consumer has refused it."""
+REASON_READ_ONLY: Reason.ValueType  # 27
+"""The namespace is a mirror, or has a successor. The message names the cluster that takes its writes."""
 Global___Reason: _TypeAlias = Reason  # noqa: Y015
 
 @_typing.final
@@ -619,3 +623,74 @@ class QueueFigures(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___QueueFigures: _TypeAlias = QueueFigures  # noqa: Y015
+
+@_typing.final
+class Mirror(_message.Message):
+    """The part that a namespace has in a mirror, see Mirrors. Needs feature level 4."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Role:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Mirror._Role.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        ROLE_UNSPECIFIED: Mirror._Role.ValueType  # 0
+        ROLE_FOLLOWING: Mirror._Role.ValueType  # 1
+        """A mirror. It accepts only pages, and removes no key by itself."""
+        ROLE_PROMOTING: Mirror._Role.ValueType  # 2
+        """A mirror that accepts neither pages nor writes: Promote is under way, or must be repeated."""
+        ROLE_PROMOTED: Mirror._Role.ValueType  # 3
+        """It was a mirror, and now is a namespace like any other."""
+        ROLE_LEASED: Mirror._Role.ValueType  # 4
+        """A source that refuses writes while its mirror has been silent for `silence_ms`."""
+        ROLE_SUPERSEDED: Mirror._Role.ValueType  # 5
+        """A source that refuses writes, because its mirror takes them."""
+
+    class Role(_Role, metaclass=_RoleEnumTypeWrapper): ...
+    ROLE_UNSPECIFIED: Mirror.Role.ValueType  # 0
+    ROLE_FOLLOWING: Mirror.Role.ValueType  # 1
+    """A mirror. It accepts only pages, and removes no key by itself."""
+    ROLE_PROMOTING: Mirror.Role.ValueType  # 2
+    """A mirror that accepts neither pages nor writes: Promote is under way, or must be repeated."""
+    ROLE_PROMOTED: Mirror.Role.ValueType  # 3
+    """It was a mirror, and now is a namespace like any other."""
+    ROLE_LEASED: Mirror.Role.ValueType  # 4
+    """A source that refuses writes while its mirror has been silent for `silence_ms`."""
+    ROLE_SUPERSEDED: Mirror.Role.ValueType  # 5
+    """A source that refuses writes, because its mirror takes them."""
+
+    ROLE_FIELD_NUMBER: _builtins.int
+    PEER_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    CONSUMER_ID_FIELD_NUMBER: _builtins.int
+    IS_BROKEN_FIELD_NUMBER: _builtins.int
+    SILENCE_MS_FIELD_NUMBER: _builtins.int
+    role: Global___Mirror.Role.ValueType
+    peer: _builtins.str
+    """The other cluster, for people: its name and addresses, 1..256 bytes. Refused writers are told it."""
+    incarnation: _builtins.int
+    """Of a mirror: those of the source's ChangesTakeResponse."""
+    consumer_id: _builtins.int
+    is_broken: _builtins.bool
+    """Of a mirror: this cluster was restored or recovered. It accepts no further page of this consumer."""
+    silence_ms: _builtins.int
+    """LEASED only."""
+    def __init__(
+        self,
+        *,
+        role: Global___Mirror.Role.ValueType = ...,
+        peer: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
+        consumer_id: _builtins.int = ...,
+        is_broken: _builtins.bool = ...,
+        silence_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_broken", b"is_broken", "peer", b"peer", "role", b"role", "silence_ms", b"silence_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Mirror: _TypeAlias = Mirror  # noqa: Y015

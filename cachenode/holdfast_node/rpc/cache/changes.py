@@ -64,6 +64,7 @@ class ChangesService:
             changes=page.changes,
             places=page.places,
             is_copy=page.is_copy,
+            revision=page.revision,
             next=page.places.end,
             incarnation=incarnation,
         )

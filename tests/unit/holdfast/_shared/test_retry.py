@@ -46,6 +46,7 @@ FINAL = [
     Reason.COMPACTED,
     Reason.UNKNOWN_CONSUMER,
     Reason.NOT_STORED,
+    Reason.READ_ONLY,
     Reason.UNAUTHENTICATED,
     Reason.PERMISSION_DENIED,
 ]
