@@ -40,6 +40,7 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         on_round: Callable[[Round], object] | None = None,
         once: bool = False,
         refused: bool = False,
+        empty: bool = False,
         parallel: int = 8,
         limit: int = SCAN_LIMIT_MAX,
         wait_s: float = 0.5,
@@ -57,7 +58,7 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         def start() -> asyncio.Task[int]:
             work = self._inner.follow(
                 consumer, relayed(handle), on_round=on_round and relayed(on_round), once=once,
-                refused=refused, parallel=parallel, limit=limit, wait_s=wait_s,
+                refused=refused, empty=empty, parallel=parallel, limit=limit, wait_s=wait_s,
             )  # fmt: skip
             task = asyncio.create_task(work)
             task.add_done_callback(lambda _: asked.put_nowait(None))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import inspect
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
@@ -127,6 +128,7 @@ class ChangeQueues:
         on_round: Callable[[Round], Awaitable[object]] | None = None,
         once: bool = False,
         refused: bool = False,
+        empty: bool = False,
         parallel: int = 8,
         limit: int = SCAN_LIMIT_MAX,
         wait_s: float = 0.5,
@@ -142,6 +144,7 @@ class ChangeQueues:
             on_round: is told up to which time all is handled, also while nothing changes.
             once: return after one round through all keys, and fail in an outage.
             refused: handle only the changes that are set aside. Needs `once`.
+            empty: also call `handle` with pages that have no change.
             parallel: so many pages of different ranges are handled at a time, 1 to 64. As many again are
                 read ahead. A page has about 1 MiB at most.
             limit: changes in a page, 1 to 1000.
@@ -166,7 +169,7 @@ class ChangeQueues:
         cuts = partial(self._cuts, consumer.prefix if isinstance(consumer, Consumer) else b"")
         handle, on_round = _awaiting(handle, "handle"), on_round and _awaiting(on_round, "on_round")
         check = self._client._home.check
-        return await Follower(take, self.confirm, cuts, check, handle, on_round, parallel, once).run()
+        return await Follower(take, self.confirm, cuts, check, handle, on_round, parallel, once, empty).run()
 
     async def take(
         self,
@@ -255,7 +258,8 @@ class ChangeQueues:
         request.MergeFrom(common)
         # An attempt gets 0.4 of the timeout, and a node waits for half of that at most.
         limit_s = max(self._slow(None), 5 * wait_s) if timeout_s is None else timeout_s
-        return page_of(await self._call("Take", request, limit_s, places.start))
+        asked_at = time.monotonic()
+        return page_of(await self._call("Take", request, limit_s, places.start), places.start, asked_at)
 
     def _cuts(self, prefix: bytes, places: KeyRange) -> builtins.list[bytes]:
         """Where the shards begin that have keys of the prefix in this range, but for the first."""

@@ -51,6 +51,7 @@ class Follower:
     on_round: Callable[[Round], Awaitable[object]] | None
     parallel: int
     once: bool
+    empty: bool = False
 
     def __post_init__(self) -> None:
         self._complete_ms = {EVERYWHERE: 0}
@@ -111,7 +112,11 @@ class Follower:
         return handled, complete_ms
 
     async def _handle(self, page: ChangePage) -> Handled | None:
-        return (page, await self.handle(page)) if page.changes or page.is_copy else None
+        if page.changes or page.is_copy:
+            return page, await self.handle(page)
+        if self.empty:
+            await self.handle(page)
+        return None
 
     async def _confirm(self, handled: Handled | None) -> None:
         if handled is not None:

@@ -88,6 +88,9 @@ class ChangePage:
         complete_ms: every change of the range that was acknowledged before this time is in this page or was
             handled earlier. By the shard's clock, in ms since 1970.
         receipt: what `ChangeQueues.confirm` sends. Empty: there is nothing to confirm.
+        start: where the search began. Nothing was queued between it and `places`.
+        asked_at: `time.monotonic()` before the page was asked for.
+        message: the node's answer, which `holdfast.v1.Mirrors.Apply` takes as it is.
     """
 
     changes: tuple[Change, ...]
@@ -98,6 +101,9 @@ class ChangePage:
     consumer_id: int
     incarnation: int
     receipt: bytes = field(repr=False)
+    start: bytes = b""
+    asked_at: float = field(default=0.0, repr=False, compare=False)
+    message: changes_pb2.ChangesTakeResponse | None = field(default=None, repr=False, compare=False)
 
 
 class Round(NamedTuple):
@@ -121,7 +127,7 @@ def consumer_of(message: types_pb2.Consumer, incarnation: int) -> Consumer:
     return Consumer(**settings, incarnation=incarnation, backlog=backlog)
 
 
-def page_of(response: changes_pb2.ChangesTakeResponse) -> ChangePage:
+def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: float) -> ChangePage:
     changes = [
         Change(
             _KINDS[each.kind],
@@ -142,4 +148,7 @@ def page_of(response: changes_pb2.ChangesTakeResponse) -> ChangePage:
         response.consumer_id,
         response.incarnation,
         response.receipt,
+        start,
+        asked_at,
+        response,
     )
