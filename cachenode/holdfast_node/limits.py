@@ -208,6 +208,8 @@ CONSUMERS_MAX: Final = 4
 """Of the changes of one namespace."""
 QUEUE_BYTES_DEFAULT: Final = 64 * MIB
 """Of one consumer in one shard."""
+REFUSAL_REASON_BYTES_MAX: Final = 200
+"""Of a change that a consumer sets aside."""
 HISTORY_EVENTS_MAX: Final = 1_000_000
 HISTORY_EVENTS_DEFAULT: Final = HISTORY_EVENTS_MAX
 HISTORY_BYTES_DEFAULT: Final = 32 * MIB

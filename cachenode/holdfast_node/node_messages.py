@@ -27,6 +27,7 @@ from holdfast.units import Units
 from holdfast.v1 import types_pb2
 
 from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.results import QueueFigures
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.namespace_limits import NO_LIMITS, Limits, limits_message, read_limits
 from holdfast_node.v1 import node_messages_pb2 as pb
@@ -56,6 +57,7 @@ class ReplicaReport(NamedTuple):
     middle_by_load: bytes = b""
     hot_key: bytes = b""
     level: int = 0
+    queues: tuple[QueueFigures, ...] = ()
 
 
 class SliceReport(NamedTuple):
@@ -406,7 +408,12 @@ def _envelope(message: NodeMessage) -> pb.NodeMessage:  # noqa: PLR0911 - one ca
 @lru_cache(maxsize=1)
 def _write_replicas(replicas: tuple[ReplicaReport, ...]) -> bytes:
     """A Report with only these replicas. An idle node reports the same ones again and again."""
-    return pb.Report(replicas=(pb.ReplicaReport(**each._asdict()) for each in replicas)).SerializeToString()
+    report = pb.Report()
+    for each in replicas:
+        fields = each._asdict()
+        fields["queues"] = [queue._asdict() for queue in each.queues] or None
+        report.replicas.add(**fields)
+    return report.SerializeToString()
 
 
 def _order(order: Order) -> pb.Order:  # noqa: PLR0911 - one case an order
@@ -502,6 +509,7 @@ _FIELDS: dict[Any, attrgetter[tuple[Any, ...]]] = {
     kind: attrgetter(*kind._fields)
     for kind in (
         ReplicaReport,
+        QueueFigures,
         SliceReport,
         CopyReport,
         MemoryReport,
@@ -525,7 +533,12 @@ def _same(kind: type[T], message: Message) -> T:
 @lru_cache(maxsize=16)
 def _read_replicas(data: bytes) -> tuple[ReplicaReport, ...]:
     """The reverse of `_write_replicas`, for the latest reports of several nodes."""
-    return tuple([_same(ReplicaReport, replica) for replica in pb.Report.FromString(data).replicas])
+    return tuple(map(_read_replica, pb.Report.FromString(data).replicas))
+
+
+def _read_replica(message: pb.ReplicaReport) -> ReplicaReport:
+    queues = tuple([_same(QueueFigures, queue) for queue in message.queues])
+    return _same(ReplicaReport, message)._replace(queues=queues)
 
 
 def _read_memory(message: pb.MemoryReport) -> MemoryReport:

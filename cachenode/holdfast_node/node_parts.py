@@ -61,6 +61,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.backup.service import BackupService
 from holdfast_node.rpc.cache.changes import ChangesService
+from holdfast_node.rpc.cache.queues import Queues
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.devices_service import DevicesService
 from holdfast_node.rpc.handlers import Handlers
@@ -500,13 +501,14 @@ class NodeParts:
         leader = LeaderCalls(context, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
-        placement = PlacementService(context, self._node, self._core, self._forwarder)
+        queues = Queues(context, self._core, self._gateway)
+        placement = PlacementService(context, self._node, self._core, self._forwarder, queues)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         for_devices = devices.methods()
         methods = [
             *for_devices,
             *self._cache.methods(),
-            *ChangesService(context, self._core, self._gateway).methods(),
+            *ChangesService(context, queues, self._forwarder).methods(),
             *WatchService(context, self._forwarder).methods(),
             *placement.methods(),
             *AccessService(context, access).methods(),

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import grpc
 import holdfast
 import pytest
+from holdfast._shared.network.channels import refusal_of
+from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast.v1 import changes_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
@@ -33,23 +36,41 @@ class Consumer:
 
     def __init__(self, channel, namespace, **settings):
         self.changes, self.cache, self.namespace = ChangesStub(channel), CacheStub(channel), namespace
-        request = placement_pb2.SetNamespaceRequest(name=namespace, set_consumer={"name": "c", **settings})
-        PlacementStub(channel).SetNamespace(request, **WAITING)
+        self.placement = PlacementStub(channel)
+        self.set(set_consumer={"name": "c", **settings})
 
-    def take(self):
+    def set(self, **fields):
+        request = placement_pb2.SetNamespaceRequest(name=self.namespace, **fields)
+        return self.placement.SetNamespace(request, **WAITING)
+
+    def page(self, **fields):
+        request = pb.ChangesTakeRequest(namespace=self.namespace, consumer="c", text=True, **fields)
+        return self.changes.Take(request, **WAITING)
+
+    def take(self, **fields):
         """The pages of one round."""
-        pages = []
-        while not pages or pages[-1].next:
-            start = {"from": pages[-1].next if pages else b""}
-            request = pb.ChangesTakeRequest(namespace=self.namespace, consumer="c", text=True, **start)
-            pages.append(self.changes.Take(request, **WAITING))
+        pages = [self.page(**fields)]
+        while pages[-1].next:
+            pages.append(self.page(**fields | {"from": pages[-1].next}))
         return pages
 
-    def confirm(self, pages):
+    def confirm(self, pages, **fields):
         requests = [
-            pb.ChangesConfirmRequest(namespace=self.namespace, receipt=page.receipt) for page in pages
+            pb.ChangesConfirmRequest(namespace=self.namespace, receipt=page.receipt, **fields)
+            for page in pages
         ]
         return sum(self.changes.Confirm(each, **WAITING).confirmed for each in requests if each.receipt)
+
+    def put(self, name, value="v"):
+        return self.cache.Put(cache_pb2.PutRequest(key=self.key(name), value_text=value), **WAITING).revision
+
+    def wait(self, name, revision=0, timeout=60):
+        request = pb.ChangesWaitRequest(namespace=self.namespace, key_text=name, revision=revision)
+        return self.changes.Wait.future(request, timeout=timeout)
+
+    def figures(self):
+        spaces = self.placement.ListNamespaces(placement_pb2.ListNamespacesRequest(), **WAITING).namespaces
+        return next(space.consumers[0].figures for space in spaces if space.name == self.namespace)
 
     def key(self, name):
         return cache_pb2.Key(namespace=self.namespace, key_text=name)
@@ -97,7 +118,6 @@ def test_a_consumer_that_stores_gets_only_writes_and_removals(cluster, consume):
     """An invalidation deletes no row, and no cached value covers a write that is not stored."""
     command(cluster, "namespace create stored")
     consumer = consume("stored", stores=True)
-    consumer.take()
     cache, key = consumer.cache, consumer.key
     cache.Put(cache_pb2.PutRequest(key=key("written"), value_text="v"), **WAITING)
     cache.Delete(cache_pb2.DeleteRequest(key=key("written")), **WAITING)
@@ -118,10 +138,99 @@ def test_a_full_queue_refuses_writes_until_it_is_confirmed(cluster, consume):
     """The refusal names the consumer."""
     command(cluster, "namespace create full")
     consumer = consume("full", bytes_max=1 << 20)
-    consumer.take()
     with holdfast.connect_blocking(cluster.endpoints, namespace="full", timeout_s=60) as client:
         client.put("large", bytes(1 << 20))
         with pytest.raises(holdfast.OutOfSpaceError, match="consumer c"):
             client.put("next", "v")
         consumer.confirm(consumer.take())
         assert client.put("next", "v")
+
+
+def refusal(act):
+    """The reason and the message with which a call fails."""
+    with pytest.raises(grpc.RpcError) as caught:
+        act()
+    found = refusal_of(caught.value)
+    return found.reason, found.message
+
+
+def test_no_write_after_the_creation_is_missed(cluster, consume):
+    """Also in shards that were asleep. Ranges are taken apart, and a Take confirms the page before."""
+    command(cluster, "namespace create fresh --hashed --shards 8")
+    with holdfast.connect_blocking(cluster.endpoints, namespace="fresh", timeout_s=60) as client:
+        client.get_many([f"k{n}" for n in range(100)])
+        consumer = consume("fresh")
+        client.put_many({f"k{n}": "v" for n in range(100)})
+    lower, upper = consumer.take(until=b"\x70"), consumer.take(**{"from": b"\x70"})
+
+    assert len(seen(lower)) + len(seen(upper)) == len(seen(lower + upper)) == 100
+    assert all(page.complete_ms for page in lower + upper)
+    assert consumer.page(receipt=lower[0].receipt).confirmed == len(lower[0].changes) > 0
+
+
+def test_waits_end_with_the_change_and_with_its_confirmation(cluster, consume):
+    """With one replica each, most shards are on other nodes than the one that is called."""
+    command(cluster, "namespace create spread --hashed --shards 3 --replicas 1")
+    consumer = consume("spread", stores=True)
+    with ThreadPoolExecutor(1) as pool:
+        for name in "abcdef":
+            waiting = pool.submit(consumer.page, wait_ms=30_000)
+            revision = consumer.put(name)
+            page, stored = waiting.result(timeout=20), consumer.wait(name, revision)
+            assert list(seen([page])) == [name]
+            assert not stored.done()
+            consumer.put(name, "newer")  # the key stays in the queue
+            consumer.confirm([page])
+            stored.result()
+            consumer.confirm(consumer.take())
+
+
+def test_a_refused_change_is_set_aside_until_it_is_tried_again(cluster, consume):
+    """Its waiter learns the reason, and the figures count it."""
+    command(cluster, "namespace create refusing")
+    consumer = consume("refusing", stores=True, prefix=b"row/")
+    consumer.put("row/bad")
+    consumer.put("row/good")
+    bad, good = consumer.wait("row/bad"), consumer.wait("row/good")
+    assert refusal(consumer.wait("row/good", timeout=1).result)[0] is Reason.DEADLINE
+    assert refusal(consumer.wait("other").result)[0] is Reason.UNKNOWN_CONSUMER
+    eventually(lambda: consumer.figures().keys == 2 and consumer.figures().oldest_ms, "a report")
+
+    assert consumer.confirm(consumer.take(), refusals=[{"key": b"row/bad", "reason": "é" * 200}]) == 2
+    good.result()
+    assert refusal(bad.result) == (Reason.NOT_STORED, f"consumer c has refused the key: {'é' * 100}")
+    assert not seen(consumer.take())
+    eventually(lambda: (consumer.figures().keys, consumer.figures().refused) == (0, 1), "a report")
+    (page,) = consumer.take(refused=True)
+    assert [(each.key, each.value, each.refusal) for each in page.changes] == [(b"row/bad", b"v", "é" * 100)]
+    consumer.confirm([page])
+    consumer.wait("row/bad").result()
+
+
+def test_unconfirmed_changes_are_dropped_only_on_request(cluster, consume):
+    """Afterwards the consumer is told that it is gone, also if another one has its name."""
+    command(cluster, "namespace create dropped")
+    consumer = consume("dropped")
+    consumer.put("k")
+    page = consumer.page()
+    delete = placement_pb2.DeleteNamespaceRequest(name="dropped", confirm="dropped")
+
+    assert "has consumers" in refusal(lambda: consumer.placement.DeleteNamespace(delete, **WAITING))[1]
+    assert "unconfirmed changes" in refusal(lambda: consumer.set(drop_consumer="c"))[1]
+    assert refusal(lambda: consumer.page(incarnation=page.incarnation + 1))[0] is Reason.BAD_TOKEN
+    consumer.set(drop_consumer="c", discard_changes=True, set_consumer={"name": "c"})
+    assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
+    assert refusal(lambda: consumer.confirm([page]))[0] is Reason.UNKNOWN_CONSUMER
+    assert not consumer.set(drop_consumer="c").namespace.consumers
+
+
+def test_the_limits_of_a_namespace_do_not_hold_up_its_consumer(cluster, consume):
+    """The namespace is full, and its rate is used up for many minutes."""
+    command(cluster, "namespace create limited --noevict")
+    consumer = consume("limited")
+    consumer.put("k", "v" * 900_000)
+    consumer.set(limits={"bytes": 1024, "bytes_per_s": 1024})
+    get = cache_pb2.GetRequest(key=consumer.key("k"))
+    eventually(lambda: consumer.cache.Get.future(get, timeout=2).exception(), "the limit")
+
+    assert consumer.confirm(consumer.take()) == 1

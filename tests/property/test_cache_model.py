@@ -103,6 +103,8 @@ POLICIES = st.builds(
     limit=st.sampled_from([Size(), Size(), Size(bytes=1000), Size(keys=5), Size(1000, 5)]),
     slice=st.sampled_from([Size(300, 2), Size(1000, 5)]),
     epoch=st.just(0),
+    consumers=st.just(()),
+    queue_bytes_max=st.just(0),
 ).map(lambda policy: policy.with_slice(policy.slice, policy.budget_bytes))
 
 

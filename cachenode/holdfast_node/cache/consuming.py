@@ -19,14 +19,14 @@ from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, INCREMENT, PUT, REMOVAL, Op
+from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, INCREMENT, PUT, REMOVAL, SET_ASIDE, Op
 from holdfast_node.cache.results import OpResult
 
 FULL_RETRY_MS: Final = 1000
 UNSTORED_RETRY_MS: Final = 50
 _STORING: Final = (PUT, COMPARE_AND_SET, INCREMENT)
 _NO_CONSUMER: Final = OpResult(
-    int(Reason.BUSY), message="the shard does not have this consumer yet, or no longer", retry_after_ms=100
+    int(Reason.BUSY), message="the shard does not have this consumer yet, or no longer", retry_after_ms=20
 )
 
 
@@ -35,8 +35,10 @@ def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
     assert op.range is not None, "the decoder gives every Take a range"
     if (queue := space.queues.get(op.consumer)) is None:
         return _NO_CONSUMER
-    page = queue.take(space.buckets, op.range, op.limit, space.revision, now_ms or space.stamp_ms)
-    return OpResult(changes=page)
+    now_ms = now_ms or space.stamp_ms
+    if op.meaning == SET_ASIDE:
+        return OpResult(changes=queue.take_refused(op.range, op.limit, space.revision, now_ms))
+    return OpResult(changes=queue.take(space.buckets, op.range, op.limit, space.revision, now_ms))
 
 
 def write(space: Keyspace, op: Op) -> OpResult:
@@ -65,16 +67,22 @@ def write(space: Keyspace, op: Op) -> OpResult:
 def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
     consumer = queue.consumer
     if consumer.stores and step.meaning == CACHED:
-        if queue.records.get(step.key) is None:
+        if reason := queue.refusal_of(step.key):
+            state = f"consumer {consumer.name} has refused it: {reason}"
+        elif queue.records.get(step.key) is not None:
+            state = f"it waits for consumer {consumer.name}"
+        else:
             return None
-        message = f"a change of the key is not in the database yet: it waits for consumer {consumer.name}"
+        message = f"a change of the key is not in the database yet: {state}"
         return OpResult(int(Reason.BUSY), message=message, retry_after_ms=UNSTORED_RETRY_MS)
     grows = step.kind in _STORING or (consumer.stores and step.meaning == REMOVAL)
     if not (grows and space.has_full_queue and queue.is_full and not consumer.starts_over):
         return None
+    cause = "its limit" if queue.bytes_max == consumer.bytes_max else "all that the memory of a node allows"
     message = (
-        f"the queue of consumer {consumer.name} has reached its limit of {consumer.bytes_max} bytes in this"
-        " shard. Try again when the consumer has caught up"
+        f"the queue of consumer {consumer.name} has reached {cause}, {queue.bytes_max} bytes in this shard,"
+        f" with {queue.records.key_count} waiting and {queue.refused.key_count} refused changes. Try again"
+        " when the consumer has caught up"
     )
     return OpResult(int(Reason.OUT_OF_SPACE), message=message, field="consumer", retry_after_ms=FULL_RETRY_MS)
 
@@ -91,10 +99,9 @@ def _queue_by_meaning(
     changes = space.unqueued_changes()
     uncached = [each for each in changes if each[0] != PUT_EVENT or meanings.get(each[1]) != CACHED]
     for queue in space.queues.values():
-        if wanted := uncached if queue.consumer.stores else changes:
-            queue.add(wanted)
+        queue.add(uncached if queue.consumer.stores else changes, space.stamp_ms)
         for key in removed if queue.consumer.stores else ():
-            queue.add_removal(key, space.revision)
+            queue.add_removal(key, space.revision, space.stamp_ms)
     return result
 
 
@@ -106,5 +113,13 @@ def _confirm(space: Keyspace, op: Op) -> OpResult:
         message = f"is {op.if_revision}, but the shard has only reached {space.revision}: it is of no page"
         return OpResult(int(Reason.INVALID), message=message, field="confirm.revision")
     space.queue_changes()
-    count, following = queue.confirm(op.range, op.if_revision)
-    return OpResult(deleted=count, more=bool(following), next=following)
+    refusals = {key: reason for key, reason in op.refusals if key in op.range}
+    if refusals:  # what is set aside must be newer than every page so far
+        space.revision += 1
+    if op.meaning == SET_ASIDE:
+        refused = queue.refuse_again(refusals, op.if_revision, space.revision)
+        count, following = queue.confirm_refused(op.range, op.if_revision)
+    else:
+        refused = queue.set_aside(space.buckets, refusals, op.if_revision, space.revision)
+        count, following = queue.confirm(op.range, op.if_revision, refusals, (space.stamp_ms, space.revision))
+    return OpResult(deleted=refused + count, more=bool(following), next=following)

@@ -20,12 +20,14 @@ class MemoryBound(NamedTuple):
         budget_bytes, history_bytes: as in Policy; None: no bound.
         is_paused: writes wait, because a node has no memory for more entries until it has taken a snapshot.
         why: the budget is bounded, for callers.
+        queue_bytes: for each queue of changes; None: no bound.
     """
 
     budget_bytes: int | None = None
     history_bytes: int | None = None
     is_paused: bool = False
     why: str = ""
+    queue_bytes: int | None = None
 
     def refusal(self) -> HoldfastError:
         """For writes that do not fit the bounded budget."""
@@ -47,4 +49,6 @@ def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:
         policy = policy._replace(budget_bytes=bound.budget_bytes)
     if bound.history_bytes and bound.history_bytes < policy.history_bytes:
         policy = policy._replace(history_bytes=bound.history_bytes)
+    if policy.consumers or policy.queue_bytes_max:
+        policy = policy._replace(queue_bytes_max=(bound.queue_bytes or 0) if policy.consumers else 0)
     return policy if policy.limit == NO_SIZE else policy.with_slice(sizes, policy.budget_bytes)

@@ -37,6 +37,8 @@ _READS = frozenset((GET, SCAN, GET_MANY))
 EITHER, ABSENT, PRESENT = 0, 1, 2
 # Op.meaning, for a consumer that stores: the value is from the database; the deletion is also of the row.
 CACHED, REMOVAL = 1, 2
+# Op.meaning of a Take or Confirm: it is about the changes that were refused.
+SET_ASIDE = 3
 # Op.if_revision: no condition.
 NO_REVISION = -1
 
@@ -97,8 +99,9 @@ class Op(NamedTuple):
         limit, keys_only: SCAN.
         among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
             are in `among`, by their names without the hash. None: all keys.
-        meaning: 0, CACHED or REMOVAL. In a TXN: 0 if no step has one.
+        meaning: 0, CACHED, REMOVAL or SET_ASIDE. In a TXN: 0 if no step has one.
         consumer: an id. It makes a SCAN a Take, and a delete of a range a Confirm of revision `if_revision`.
+        refusals: of a Confirm: places, each with its reason.
         many: GET_MANY, PUT_MANY.
     """
 
@@ -124,6 +127,7 @@ class Op(NamedTuple):
     among: KeyRange | None = None
     meaning: int = 0
     consumer: int = 0
+    refusals: tuple[tuple[bytes, str], ...] = ()
     many: Columns | None = None
 
     @property

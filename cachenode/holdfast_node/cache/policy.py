@@ -93,6 +93,7 @@ class Policy(NamedTuple):
         slice: this shard's part of each limit that is set (slices/). The budget is not above it.
         epoch: of the metadata from which `eviction` and `consumers` are. A policy of an earlier epoch cannot
             replace it.
+        queue_bytes_max: what the memory of the nodes allows each queue; 0: no bound.
     """
 
     budget_bytes: int = BUDGET_BYTES_DEFAULT
@@ -103,6 +104,7 @@ class Policy(NamedTuple):
     slice: Size = NO_SIZE
     epoch: int = 0
     consumers: tuple[Consumer, ...] = ()
+    queue_bytes_max: int = 0
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
         """The policy with a slice of these sizes, within the limits, and this budget, within the slice."""

@@ -29,6 +29,34 @@ class QueuedChange(NamedTuple):
     value: bytes | None
     revision: int
     ttl_ms: int = 0
+    copied: bool = False
+    refusal: str = ""
+
+
+class QueueFigures(NamedTuple):
+    """As holdfast.v1.QueueFigures, of one shard or of several."""
+
+    consumer: int
+    keys: int = 0
+    bytes: int = 0
+    refused: int = 0
+    oldest_ms: int = 0
+    fullness: float = 0.0
+    uncopied_keys: int = 0
+    copying_shards: int = 0
+
+    def plus(self, other: QueueFigures) -> QueueFigures:
+        """The figures of the shards of both."""
+        return QueueFigures(
+            self.consumer,
+            self.keys + other.keys,
+            self.bytes + other.bytes,
+            self.refused + other.refused,
+            max(self.oldest_ms, other.oldest_ms),
+            max(self.fullness, other.fullness),
+            self.uncopied_keys + other.uncopied_keys,
+            self.copying_shards + other.copying_shards,
+        )
 
 
 class ChangePage(NamedTuple):

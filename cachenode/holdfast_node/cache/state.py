@@ -30,6 +30,8 @@ from itertools import islice
 from typing import NamedTuple, cast
 
 from holdfast.errors import Reason
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
 from holdfast_node.cache import consuming, growth, handover, operations, plain_puts, restore
@@ -39,13 +41,15 @@ from holdfast_node.cache.encoding.commands import Entry, Run
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
+from holdfast_node.cache.keyspace.buckets import Buckets
+from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
 from holdfast_node.cache.keyspace.inherited_events import Change, Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy, Size
-from holdfast_node.cache.results import OpResult, Page
+from holdfast_node.cache.results import OpResult, Page, QueueFigures
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Session, Sessions
 
@@ -148,13 +152,33 @@ class State:
         """An estimate of the memory that the keys and the queues take."""
         buckets = self._space.buckets
         deadlines = buckets.deadlines.count * limits.DEADLINE_MEMORY_BYTES
-        held = (buckets, *(queue.records for queue in self._space.queues.values()))
-        return sum(each.byte_count + each.key_count * limits.KEY_MEMORY_BYTES for each in held) + deadlines
+        return _memory_bytes(buckets) + deadlines + self.queues_memory_bytes
 
-    def queued(self) -> dict[int, Size]:
-        """What waits for each consumer, by its id."""
-        queues = self._space.queues.items()
-        return {number: Size(queue.records.byte_count, queue.records.key_count) for number, queue in queues}
+    @property
+    def queues_memory_bytes(self) -> int:
+        """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
+        queues = self._space.queues.values()
+        return sum(_memory_bytes(queue.records) + _memory_bytes(queue.refused) for queue in queues)
+
+    @property
+    def queues(self) -> Mapping[int, ChangeQueue]:
+        """By the id of the consumer. Only for reading."""
+        return self._space.queues
+
+    def queue_figures(self, span: KeyRange = EVERYWHERE, now_ms: int = 0) -> tuple[QueueFigures, ...]:
+        """What waits for each consumer. span: of the shard. now_ms: the group's time; 0: the last stamp."""
+        space = self._space
+        return tuple(
+            each.figures(space.buckets, span, now_ms or space.stamp_ms) for each in space.queues.values()
+        )
+
+    def verdicts(self, key: bytes, revision: int) -> dict[str, str | None]:
+        """`ChangeQueue.verdict` of each consumer that stores the key, by its name."""
+        return {
+            queue.consumer.name: queue.verdict(self._space.buckets, key, revision)
+            for queue in self._space.queues.values()
+            if queue.consumer.stores and queue.consumer.wants(key)
+        }
 
     @property
     def history_bytes(self) -> int:
@@ -548,7 +572,7 @@ class State:
         """
         left = self._space.buckets.free(count)
         for queue in self._space.queues.values():
-            left = queue.records.free(left)
+            left = queue.refused.free(queue.records.free(left))
         left = self._space.history.free(left)
         return self._sessions.free(left) <= 0
 
@@ -578,6 +602,10 @@ class State:
             return digest
         finally:
             image.release()
+
+
+def _memory_bytes(buckets: Buckets) -> int:
+    return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES
 
 
 def _untimely(op: Op, stamp_ms: int) -> OpResult:

@@ -128,9 +128,9 @@ class MemoryKeeper:
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
-            footprint = Footprint(shard.state.memory_bytes, shard.state.policy.eviction.evicts)
+            footprints = _footprints(shard.state)
             for node in shard.group.members:
-                by_node[node].append(footprint)
+                by_node[node] += footprints
         reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
         own = core.agent.memory
         if use := self._measure(
@@ -255,12 +255,21 @@ class MemoryKeeper:
         )
 
 
+def _footprints(state: State) -> list[Footprint]:
+    """Queued changes are never evicted."""
+    queued_bytes = state.queues_memory_bytes
+    keys = Footprint(state.memory_bytes - queued_bytes, state.policy.eviction.evicts)
+    return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
+
+
 def _bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> MemoryBound:
     """The bound that suits all nodes of the shard."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
     if state.policy.eviction.evicts:
         node = min(members, key=lambda each: members[each].cache_bytes_max)
-        most = members[node].cache_bytes_max * (state.byte_count + 1) // (state.memory_bytes + 1)
+        most = (
+            members[node].cache_bytes_max * (state.byte_count + 1) // (_footprints(state)[0].size_bytes + 1)
+        )
         budget = _steady(max(1, most), state.byte_count, before.budget_bytes)
     elif node := next((each for each, report in members.items() if report.is_full), 0):
         small = int(members[node].keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
@@ -274,7 +283,18 @@ def _bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) 
         _steady(history, state.history_bytes, before.history_bytes),
         any(group in report.paused_groups for report in members.values()),
         "" if budget is None else members[node].shortage(node),
+        _queue_bound(shard, members, shard_count),
     )
+
+
+def _queue_bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> int | None:
+    """On a full node, queues stop growing like the keys that are never evicted."""
+    full = next((report for report in members.values() if report.is_full), None)
+    if full is None or not shard.state.queues:
+        return None
+    small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+    largest = max(queue.byte_count for queue in shard.state.queues.values())
+    return (shard.memory_bound.queue_bytes if shard.is_leader else None) or max(largest, small, 1)
 
 
 def _steady(bound: int, size: int, before: int | None) -> int | None:

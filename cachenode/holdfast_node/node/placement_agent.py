@@ -182,7 +182,7 @@ class PlacementAgent:
         """A sleeping replica keeps its report, unless its load changes or it waits for its first snapshot."""
         replicas = self._local_replicas.replicas
         for group, (shard, load) in list(self._loads.items()):
-            if group not in replicas or not shard.is_leader or self._figures.shard_load(shard) != load:
+            if group not in replicas or not shard.is_leader or self._load_of(shard) != load:
                 del self._loads[group]
                 self._reports.forget(group)
         within = min(STALENESS_MS_MIN / 1000, self._driver.timing.timeout_max)
@@ -214,9 +214,13 @@ class PlacementAgent:
         if not leads or not isinstance(replica, Shard):
             return report
         shard = replica.state
-        load = self._figures.shard_load(replica)
+        load = self._load_of(replica)
         self._loads[number] = replica, load
         return report._replace(keys=shard.key_count, size_bytes=shard.byte_count, **load)
+
+    def _load_of(self, shard: Shard) -> dict[str, Any]:
+        load = self._figures.shard_load(shard)
+        return load | {"queues": shard.queue_figures()} if shard.state.queues else load
 
     def _copies(self) -> Iterable[CopyReport]:
         now = self._clock.monotonic()

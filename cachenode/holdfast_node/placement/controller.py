@@ -390,7 +390,7 @@ class PlacementController:
                         node, r.keys, r.size_bytes, r.operations_per_s,
                         (r.middle and units.align(r.middle, keys)) or b"",
                         (r.middle_by_load and units.align(r.middle_by_load, keys)) or b"",
-                        (r.hot_key and units.key_at(r.hot_key)) or None, r.has_quorum,
+                        (r.hot_key and units.key_at(r.hot_key)) or None, r.has_quorum, r.queues,
                     )  # fmt: skip
         for group, row in state.shards.items():
             for node in row.replicas:

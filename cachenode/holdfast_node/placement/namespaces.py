@@ -224,6 +224,12 @@ def delete(content: Content, c: DeleteNamespace) -> Result:
     found = content.namespaces.get(c.name)
     if found is None:
         return unknown_namespace(content, c.name)
+    if found.consumers:
+        message = (
+            f"namespace {c.name} has consumers, which would lose the changes that they have not confirmed:"
+            f" {', '.join(each.name for each in found.consumers)}. Delete their jobs, or drop them first"
+        )
+        return Refusal(Reason.CONDITION_FAILED, message, "name")
     rows = content.row(c.name)
     plans = [plan.id for plan in content.plans.values() if plan.namespace == c.name]
     if plans:

@@ -278,6 +278,8 @@ def _forwarded(text: str) -> Claim:
 def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:
     """An operation for the audit log: its keys, never its values."""
     fields: dict[str, Any] = {"act": KIND_NAMES[op.kind], "namespace": namespace}
+    if op.consumer:
+        return fields | {"act": "confirm" if op.is_write else "take", "consumer": op.consumer}
     if op.range is not None:
         return fields | keys_of(op, skip)._asdict()
     return fields | {"keys": [place[skip:] for place in op.keys()]}  # noqa: SIM118 - no dict

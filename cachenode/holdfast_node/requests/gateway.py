@@ -131,7 +131,9 @@ class Gateway:
             messages.token_of(asked.token, context.cluster_id, context.incarnation)
         request.size_bytes = size = len(request.data) + len(asked.token)
         request.rows = rows = 1 if request.op.many is None else len(request.op.many.keys)
-        request.tenant = tenant = context.tenants.of(asked.namespace)
+        request.tenant = tenant = (
+            context.tenants.consumers if request.op.consumer else context.tenants.of(asked.namespace)
+        )
         if refusal := admission.refusal(
             context, tenant, size, rows, int(1000 * (call.deadline - call.began))
         ):
@@ -238,7 +240,7 @@ class Gateway:
         # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
         is_plain_read = op.level and not token
         kind = None if is_plain_read else (answers_values(op), op.many is None, left_ms.bit_length())
-        key = address, namespace, session, token, kind, (who := caller.batch_key(namespace))
+        key = address, namespace, session, token, kind, op.consumer, (who := caller.batch_key(namespace))
         batch = self._open.get(key)
         if (
             batch is None

@@ -179,6 +179,18 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
 def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
     message.places.start, message.places.end = page.span
     message.revision, message.is_copy = page.revision, page.is_copy
-    for kind, place, value, revision, ttl_ms in page.changes:
+    add = message.changes.add
+    for kind, place, value, revision, ttl_ms, is_copied, refusal in page.changes:
         key = place if units is None else units.key_at(place)
-        message.changes.add(kind=kind, key=key, value=value, revision=revision, ttl_ms=ttl_ms)
+        if ttl_ms or is_copied or refusal:
+            add(
+                kind=kind,
+                key=key,
+                value=value,
+                revision=revision,
+                ttl_ms=ttl_ms,
+                copied=is_copied,
+                refusal=refusal,
+            )
+        else:  # each field takes its time
+            add(kind=kind, key=key, value=value, revision=revision)

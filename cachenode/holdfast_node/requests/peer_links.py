@@ -147,6 +147,7 @@ class PeerLink(Link):
             forwarded_for=batch.forwarded_for,
             tag=batch.tag,
             session=b"" if batch.session == self.session else batch.session,
+            for_consumers=bool(requests[0].op.consumer),
         ).SerializeToString()
 
     def _on_welcome(self, welcome: Any) -> None:

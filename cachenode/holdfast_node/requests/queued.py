@@ -11,7 +11,7 @@ from holdfast_node import limits
 from holdfast_node.tenants.rates import Upkeep
 
 UPKEEP_COMPARES_MAX: Final = 4
-_UPKEEP: Final = {"delete": Upkeep.DELETE, "confirm": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
+_UPKEEP: Final = {"delete": Upkeep.DELETE, "touch": Upkeep.RENEWAL}
 
 
 def upkeep_of(operation: pb.Operation) -> Upkeep | None:

@@ -40,7 +40,7 @@ from holdfast_node.cache.keyspace.history import Event, RemainingEvents
 from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.cache.policy import Policy
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.results import OpResult, QueueFigures
 from holdfast_node.cache.seal import SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
 from holdfast_node.free_in_steps import STEP_ITEMS, free_in_steps
@@ -138,6 +138,8 @@ class Shard:
         self._strict_ttl = strict_ttl
         self._marks_armed = False
         self._is_bound = False
+        self.after_entry: Callable[[], None] | None = None
+        """Called when the state may have changed. It must not raise."""
         self.freezes = PlannedFreezes(self.freeze)
         self.hub = WatchHub(entry.group, _WatchedState(self), encode_event, budget=watch_budget)
 
@@ -246,6 +248,10 @@ class Shard:
             rounds=self._reads.rounds,
         )
 
+    def queue_figures(self) -> tuple[QueueFigures, ...]:
+        """What waits for each consumer now."""
+        return self.state.queue_figures(self.entry.range, self.time_ms())
+
     # ---- what the services call ------------------------------------------------------------
 
     def write(
@@ -313,6 +319,8 @@ class Shard:
         return None if self.moved is not None or self.group.stopped else self.group.staleness_ms()
 
     def _count(self, ops: list[Op], hot_keys: HotKeys) -> None:
+        if ops[0].consumer:  # no split would spread this load
+            return
         rows = row_count(ops)
         self.operations += rows
         hot_keys.count(ops, rows, self.clock.monotonic())
@@ -345,6 +353,8 @@ class Shard:
             raise UnknownEntry(str(problem)) from problem
         if before is not None and before != state.removals():
             self._count_removals(before)
+        if self.after_entry is not None:
+            self.after_entry()
         if self.moved is not None or state.sealed is not None:
             return self._applied_sealed(data, results)
         self._leader_tasks.applied(state.stamp_ms, term)
@@ -433,6 +443,8 @@ class Shard:
         self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.monotonic())
         self.hub.reinstalled()
         self._follow_seal()
+        if self.after_entry is not None:
+            self.after_entry()
 
     def role_changed(self, leading: bool) -> None:
         self._leader_tasks.role_changed(leading)

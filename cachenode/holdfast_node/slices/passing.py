@@ -22,6 +22,8 @@ def is_upkeep(ops: Sequence[Op]) -> bool:
 
 def is_independent(ops: Sequence[Op], earlier: Iterable[Sequence[Op]]) -> bool:
     """Whether the writes have no key in common with the earlier frames. A range may have any key."""
+    if all(op.consumer for op in ops):  # a Confirm changes no key
+        return True
     keys = {key for op in ops for key in op.keys()}  # noqa: SIM118 - no dict
     has_range = any(op.range is not None for op in ops)
     return not any(

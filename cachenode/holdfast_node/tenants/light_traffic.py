@@ -10,6 +10,8 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+
 LIGHT_S: Final = 0.5
 """How long such a request counts. At least the report interval, since reports inform the other nodes."""
 
@@ -23,8 +25,8 @@ class LightTraffic:
         self._elsewhere_until = -math.inf
 
     def note(self, namespace: str, now: float) -> None:
-        """Records a request that did not wait. Those of unknown callers have no namespace and are ignored."""
-        if namespace:
+        """Records a request that did not wait. Ignores those of workers, and of unknown callers."""
+        if namespace not in ("", JOBS_NAMESPACE):
             self._until.pop(namespace, None)
             self._until[namespace] = now + LIGHT_S
 

@@ -16,6 +16,8 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.node_messages import RateSlices, Usage
 from holdfast_node.tenants.light_traffic import LightTraffic
@@ -60,6 +62,7 @@ class Tenants:
 
     Attributes:
         strangers: the tenant of requests that will be refused.
+        consumers: the tenant of Takes and Confirms. It has no limits, never waits, and is never active.
         is_shared: several namespaces are active.
         report_soon: asks for a report of the node.
     """
@@ -71,7 +74,7 @@ class Tenants:
         self._now = now
         self._exists = exists
         self._light = LightTraffic()
-        self.strangers = self._new("")
+        self.strangers, self.consumers = self._new(""), self._new("")
         self._nodes = 1
         self._all: dict[str, Tenant] = {}
         self._used: dict[str, Tenant] = {}  # since the last report
@@ -106,7 +109,7 @@ class Tenants:
         return tenant
 
     def _configure(self) -> None:
-        active = self._active
+        active = self._active - {JOBS_NAMESPACE}  # the leases of workers must not slow down the writers
         self.is_shared = len(active) > 1
         for name, tenant in self._all.items():
             tenant.configure(is_shared=len(active) > (name in active))

@@ -247,6 +247,7 @@ class Policy(_message.Message):
     SLICE_KEYS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     CONSUMERS_FIELD_NUMBER: _builtins.int
+    QUEUE_BYTES_MAX_FIELD_NUMBER: _builtins.int
     budget_bytes: _builtins.int
     """Maximum size of all keys, each counted as len(key) + len(value) + 64. Required, >= 1."""
     eviction: Global___Eviction.ValueType
@@ -263,6 +264,8 @@ class Policy(_message.Message):
     """Level 4. The epoch of the metadata that last changed `eviction` or `consumers`. An entry with a lower one has no
     effect.
     """
+    queue_bytes_max: _builtins.int
+    """Level 4. What the memory of the nodes allows each queue. 0: no bound."""
     @_builtins.property
     def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
         """Level 4."""
@@ -280,10 +283,11 @@ class Policy(_message.Message):
         slice_keys: _builtins.int = ...,
         epoch: _builtins.int = ...,
         consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
+        queue_bytes_max: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "queue_bytes_max", b"queue_bytes_max", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

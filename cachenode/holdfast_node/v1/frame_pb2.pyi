@@ -38,6 +38,7 @@ class RawStreamRequest(_message.Message):
     FORWARDED_FOR_FIELD_NUMBER: _builtins.int
     TAG_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
     hello: _builtins.bytes
     namespace: _builtins.str
     token: _builtins.bytes
@@ -47,6 +48,7 @@ class RawStreamRequest(_message.Message):
     forwarded_for: _builtins.str
     tag: _builtins.int
     session: _builtins.bytes
+    for_consumers: _builtins.bool
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
@@ -62,10 +64,11 @@ class RawStreamRequest(_message.Message):
         forwarded_for: _builtins.str = ...,
         tag: _builtins.int = ...,
         session: _builtins.bytes = ...,
+        for_consumers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -400,6 +400,7 @@ class ReplicaReport(_message.Message):
     MIDDLE_FIELD_NUMBER: _builtins.int
     MIDDLE_BY_LOAD_FIELD_NUMBER: _builtins.int
     HOT_KEY_FIELD_NUMBER: _builtins.int
+    QUEUES_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     leads: _builtins.bool
     """It leads its group and has applied every entry of earlier terms."""
@@ -426,6 +427,10 @@ class ReplicaReport(_message.Message):
     middle_by_load: _builtins.bytes
     hot_key: _builtins.bytes
     """A key that takes most of the load alone. Empty: there is none."""
+    @_builtins.property
+    def queues(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.QueueFigures]:
+        """One for each consumer."""
+
     def __init__(
         self,
         *,
@@ -446,10 +451,11 @@ class ReplicaReport(_message.Message):
         middle: _builtins.bytes = ...,
         middle_by_load: _builtins.bytes = ...,
         hot_key: _builtins.bytes = ...,
+        queues: _abc.Iterable[_types_pb2.QueueFigures] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -146,8 +146,20 @@ class Queue(_message.Message):
 
     COPIED_FIELD_NUMBER: _builtins.int
     COPY_REVISION_FIELD_NUMBER: _builtins.int
+    REPLACED_REVISION_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    ROUND_MS_FIELD_NUMBER: _builtins.int
+    ROUND_REVISION_FIELD_NUMBER: _builtins.int
+    REACHED_FIELD_NUMBER: _builtins.int
     copy_revision: _builtins.int
     """The revision at which the present copy began."""
+    replaced_revision: _builtins.int
+    """When a change last replaced one that was set aside."""
+    since_ms: _builtins.int
+    """See queue_age.py."""
+    round_ms: _builtins.int
+    round_revision: _builtins.int
+    reached: _builtins.bytes
     @_builtins.property
     def copied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The ranges that the consumer has copied: start and end of each, in order."""
@@ -157,10 +169,15 @@ class Queue(_message.Message):
         *,
         copied: _abc.Iterable[_builtins.bytes] | None = ...,
         copy_revision: _builtins.int = ...,
+        replaced_revision: _builtins.int = ...,
+        since_ms: _builtins.int = ...,
+        round_ms: _builtins.int = ...,
+        round_revision: _builtins.int = ...,
+        reached: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -245,8 +262,11 @@ class Records(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
     CONSUMER_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Level 4. The id of the consumer in whose queue they are; 0: they are the keys. See change_queue.py."""
+    refused: _builtins.bool
+    """They are set aside."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -261,10 +281,11 @@ class Records(_message.Message):
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         records: _abc.Iterable[_builtins.bytes] | None = ...,
         consumer: _builtins.int = ...,
+        refused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "keys", b"keys", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "keys", b"keys", "records", b"records", "refused", b"refused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

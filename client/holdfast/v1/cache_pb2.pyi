@@ -121,10 +121,13 @@ class Take(_message.Message):
     CONSUMER_FIELD_NUMBER: _builtins.int
     PLACES_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Consumer.id."""
     limit: _builtins.int
     """1..1000. 0: 1000."""
+    refused: _builtins.bool
+    """As in ChangesTakeRequest."""
     @_builtins.property
     def places(self) -> Global___Places: ...
     def __init__(
@@ -133,10 +136,11 @@ class Take(_message.Message):
         consumer: _builtins.int = ...,
         places: Global___Places | None = ...,
         limit: _builtins.int = ...,
+        refused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "limit", b"limit", "places", b"places"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "limit", b"limit", "places", b"places", "refused", b"refused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -153,11 +157,19 @@ class Confirm(_message.Message):
     CONSUMER_FIELD_NUMBER: _builtins.int
     PLACES_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
+    REFUSALS_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     revision: _builtins.int
+    refused: _builtins.bool
+    """As in its Take."""
     @_builtins.property
     def places(self) -> Global___Places:
         """As in ChangePage."""
+
+    @_builtins.property
+    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___RefusedKey]:
+        """As in ChangesConfirmRequest."""
 
     def __init__(
         self,
@@ -165,10 +177,12 @@ class Confirm(_message.Message):
         consumer: _builtins.int = ...,
         places: Global___Places | None = ...,
         revision: _builtins.int = ...,
+        refused: _builtins.bool = ...,
+        refusals: _abc.Iterable[Global___RefusedKey] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "places", b"places", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "places", b"places", "refusals", b"refusals", "refused", b"refused", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -221,6 +235,7 @@ class Change(_message.Message):
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
+    COPIED_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     """PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT."""
     key: _builtins.bytes
@@ -235,6 +250,8 @@ class Change(_message.Message):
     value_text: _builtins.str
     refusal: _builtins.str
     """In a Take with `refused`: the reason."""
+    copied: _builtins.bool
+    """It is no change, but a key that a copy has found. It may have been written with `cached`."""
     def __init__(
         self,
         *,
@@ -246,10 +263,11 @@ class Change(_message.Message):
         key_text: _builtins.str | None = ...,
         value_text: _builtins.str | None = ...,
         refusal: _builtins.str = ...,
+        copied: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "copied", b"copied", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
@@ -1045,6 +1063,7 @@ class StreamRequest(_message.Message):
     FORWARDED_FOR_FIELD_NUMBER: _builtins.int
     TAG_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Namespace of all operations in this frame. Absent: "default"."""
     answered_below: _builtins.int
@@ -1063,6 +1082,8 @@ class StreamRequest(_message.Message):
     """The session of this frame's writes, 16 bytes. Absent: that of the hello. A node that forwards the writes of
     many callers sets it, and tells their answers apart by `tag`.
     """
+    for_consumers: _builtins.bool
+    """Its operations are those of consumers, which wait for no tenant. Ignored unless a node sends it."""
     @_builtins.property
     def hello(self) -> Global___Hello:
         """First frame only, required there."""
@@ -1088,10 +1109,11 @@ class StreamRequest(_message.Message):
         forwarded_for: _builtins.str = ...,
         tag: _builtins.int = ...,
         session: _builtins.bytes = ...,
+        for_consumers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

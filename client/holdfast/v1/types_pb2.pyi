@@ -591,6 +591,7 @@ class QueueFigures(_message.Message):
     FULLNESS_FIELD_NUMBER: _builtins.int
     UNCOPIED_KEYS_FIELD_NUMBER: _builtins.int
     COPYING_SHARDS_FIELD_NUMBER: _builtins.int
+    CONSUMER_FIELD_NUMBER: _builtins.int
     keys: _builtins.int
     """Changes that are neither confirmed nor refused."""
     bytes: _builtins.int
@@ -604,7 +605,9 @@ class QueueFigures(_message.Message):
     uncopied_keys: _builtins.int
     """Keys of the namespace, of any prefix, that the first copy has not reached yet. Compare with Namespace.keys."""
     copying_shards: _builtins.int
-    """Shards whose first copy has not ended. 0: the copy is complete."""
+    """Shards whose first copy has not ended, or that have not reported that yet. 0: the copy is complete."""
+    consumer: _builtins.int
+    """Consumer.id."""
     def __init__(
         self,
         *,
@@ -615,10 +618,11 @@ class QueueFigures(_message.Message):
         fullness: _builtins.float = ...,
         uncopied_keys: _builtins.int = ...,
         copying_shards: _builtins.int = ...,
+        consumer: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "copying_shards", b"copying_shards", "fullness", b"fullness", "keys", b"keys", "oldest_ms", b"oldest_ms", "refused", b"refused", "uncopied_keys", b"uncopied_keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "consumer", b"consumer", "copying_shards", b"copying_shards", "fullness", b"fullness", "keys", b"keys", "oldest_ms", b"oldest_ms", "refused", b"refused", "uncopied_keys", b"uncopied_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

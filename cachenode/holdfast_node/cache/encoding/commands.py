@@ -259,6 +259,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         slice_keys=policy.slice.keys,
         epoch=policy.epoch,
         consumers=map(Consumer.message, policy.consumers),
+        queue_bytes_max=policy.queue_bytes_max,
     )
 
 
@@ -273,6 +274,7 @@ def policy_of(message: stored.Policy) -> Policy:
         Size(message.slice_bytes, message.slice_keys),
         message.epoch,
         tuple(map(Consumer.of, message.consumers)),
+        message.queue_bytes_max,
     )
     problem = policy.problem()
     if problem:

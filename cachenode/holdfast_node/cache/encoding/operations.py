@@ -52,6 +52,7 @@ from holdfast_node.cache.op import (
     PUT,
     REMOVAL,
     SCAN,
+    SET_ASIDE,
     TOUCH,
     TXN,
     Compare,
@@ -409,14 +410,27 @@ def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | Non
         raise DecodeError("not_after_ms", "is for writes only")
     if limit > limits.SCAN_ITEMS_MAX:
         raise DecodeError("take.limit", f"may be up to {limits.SCAN_ITEMS_MAX}; it is {limit}")
-    return Op(sequence, SCAN, b"", level=LINEARIZABLE, range=span, limit=limit, consumer=part.consumer)
+    return Op(
+        sequence, SCAN, b"", level=LINEARIZABLE, range=span, limit=limit, meaning=SET_ASIDE * part.refused,
+        consumer=part.consumer,
+    )  # fmt: skip
 
 
-def _decode_confirm(sequence: int, message: pb.Operation, data: bytes, _: Units | None) -> Op:
+def _decode_confirm(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
     part = message.confirm
+    if len(part.refusals) > limits.SCAN_ITEMS_MAX:
+        raise DecodeError("confirm.refusals", f"may have {limits.SCAN_ITEMS_MAX} keys")
+    for each in part.refusals:
+        check_known("confirm.refusals", each)
+        if not 0 < len(each.reason.encode()) <= limits.REFUSAL_REASON_BYTES_MAX:
+            raise DecodeError(
+                "confirm.refusals.reason", f"must have 1..{limits.REFUSAL_REASON_BYTES_MAX} bytes"
+            )
+    refusals = tuple((_place("confirm.refusals.key", each.key, units), each.reason) for each in part.refusals)
     return Op(
         sequence, DELETE, b"", _not_after(message), zlib.crc32(data), if_revision=part.revision,
-        range=_queue_range("confirm", message, part), consumer=part.consumer,
+        range=_queue_range("confirm", message, part), meaning=SET_ASIDE * part.refused,
+        consumer=part.consumer, refusals=refusals,
     )  # fmt: skip
 
 

@@ -27,6 +27,7 @@ from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
 from holdfast_node.cache.keyspace.history import ClosedLine, author_of, change_of, with_author
 from holdfast_node.cache.keyspace.inherited_events import Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.queue_age import QueueAge
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.seal import Sealed, SealState
@@ -44,6 +45,9 @@ _APPLIED_PER_CHUNK = 1000
 _EVENTS_PER_CHUNK = 1000
 _APPLIED_PER_STEP = 250
 _SIZE = struct.Struct("<I")
+_Owner = tuple[int, bool]
+"""Of records: the id of a consumer, and whether it has refused them."""
+_KEYS: _Owner = (0, False)
 
 
 class CorruptImageError(ValueError):
@@ -73,11 +77,15 @@ class Image:
         self._closed = [line.facts() for line in space.history.closed]
         self.key_count = space.buckets.key_count
         self.byte_count = space.buckets.byte_count
-        self._queues = [(queue.copied, queue.copy_revision) for queue in space.queues.values()]
-        # The buckets of the keys, then those of each queue. With each, the id of its consumer or 0.
-        held = {0: space.buckets} | {number: queue.records for number, queue in space.queues.items()}
+        self._queues = [
+            (queue.copied, queue.copy_revision, queue.replaced_revision, queue.age)
+            for queue in space.queues.values()
+        ]
+        held = {_KEYS: space.buckets}
+        for number, queue in space.queues.items():
+            held |= {(number, False): queue.records, (number, True): queue.refused}
         self._buckets = [bucket for buckets in held.values() for bucket in buckets.buckets_from()]
-        self._consumers = [number for number, buckets in held.items() for _ in buckets.buckets_from()]
+        self._owners = [owner for owner, buckets in held.items() for _ in buckets.buckets_from()]
         self._records = [bucket.records for bucket in self._buckets]
         for bucket in self._buckets:
             bucket.shared = bucket.shared or FROZEN
@@ -105,14 +113,14 @@ class Image:
                 session.shared = OWN if session.shared == FROZEN else session.shared
         self._buckets, self._records, self._sessions, self._applied, self._events = [], [], [], [], []
 
-    def _buckets_read(self) -> Iterator[tuple[int, dict[bytes, bytes]]]:
-        """The consumer and the records of each bucket.
+    def _buckets_read(self) -> Iterator[tuple[_Owner, dict[bytes, bytes]]]:
+        """The owner and the records of each bucket.
 
         A bucket is released when the next one is requested. Later writes need not copy it.
         """
         records = self._records
         for at, bucket in enumerate(self._buckets):
-            yield self._consumers[at], records[at]
+            yield self._owners[at], records[at]
             records[at] = {}
             if bucket.shared == FROZEN and self._alive == [self]:
                 bucket.shared = OWN
@@ -138,14 +146,14 @@ class Image:
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
         """Instead of `chunks`: only the keys and their records, in order and in pieces of the same size."""
         self._events = []
-        for consumer, records in self._buckets_read():
-            if not consumer:
+        for owner, records in self._buckets_read():
+            if owner == _KEYS:
                 yield from ((chunk.records.keys, chunk.records.records) for chunk in _record_chunks(records))
 
     def _parts(self) -> Iterator[pb.Chunk]:
         yield pb.Chunk(head=self._head())
-        for consumer, records in self._buckets_read():
-            yield from _record_chunks(records, consumer)
+        for owner, records in self._buckets_read():
+            yield from _record_chunks(records, owner)
         yield from self._session_chunks()
         yield from self._event_chunks()
 
@@ -167,8 +175,13 @@ class Image:
             head.sealed.CopyFrom(pb.Sealed(seal=seal, index=index, term=term))
         for groups, oldest, revision, following, at in self._closed:
             head.closed.add(groups=groups, oldest_revision=oldest, revision=revision, next=following, at=at)
-        for copied, copy_revision in self._queues:
-            head.queues.add(copied=chain.from_iterable(copied), copy_revision=copy_revision)
+        for copied, copy_revision, replaced_revision, age in self._queues:
+            head.queues.add(
+                copied=chain.from_iterable(copied),
+                copy_revision=copy_revision,
+                replaced_revision=replaced_revision,
+                **age._asdict(),
+            )
         return head
 
     def _session_chunks(self) -> Iterator[pb.Chunk]:
@@ -202,10 +215,10 @@ class Image:
         It covers the logical fields in a fixed order: clock, policy, hand, seal, keys and sessions. Of the
         history it covers only where each line starts; the events follow from the log and the bounds.
         """
-        digest, before = self._head_digest(), 0
-        for consumer, records in self._buckets_read():
-            if consumer != before:
-                digest.update(b"queue %d" % (before := consumer))
+        digest, before = self._head_digest(), _KEYS
+        for owner, records in self._buckets_read():
+            if owner != before:
+                digest.update(b"queue %d %d" % (before := owner))
             for part in _digest_parts(records):
                 digest.update(part)
                 yield ""
@@ -233,7 +246,7 @@ class Image:
         if self.policy.epoch:
             digest.update(b"epoch %d" % self.policy.epoch)
         if self._queues:
-            digest.update(repr((self.policy.consumers, self._queues)).encode())
+            digest.update(repr((self.policy.consumers, self.policy.queue_bytes_max, self._queues)).encode())
         return digest
 
 
@@ -252,14 +265,14 @@ def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
     yield b"".join(parts)
 
 
-def _record_chunks(records: dict[bytes, bytes], consumer: int = 0) -> Iterator[pb.Chunk]:
+def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterator[pb.Chunk]:
     """The keys of one bucket; several chunks if the values are large."""
-    part, size = pb.Records(consumer=consumer), 0
+    part, size = pb.Records(consumer=owner[0], refused=owner[1]), 0
     for key in sorted(records):
         record = records[key]
         if part.keys and size + len(key) + len(record) > CHUNK_BYTES_MAX:
             yield pb.Chunk(records=part)
-            part, size = pb.Records(consumer=consumer), 0
+            part, size = pb.Records(consumer=owner[0], refused=owner[1]), 0
         part.keys.append(key)
         part.records.append(record)
         size += len(key) + len(record)
@@ -395,7 +408,8 @@ class Builder:
         space.set_policy(policy_of(head.policy))
         for queue, stored in zip(space.queues.values(), head.queues, strict=True):
             queue.copied = tuple(starmap(KeyRange, zip(stored.copied[::2], stored.copied[1::2], strict=True)))
-            queue.copy_revision = stored.copy_revision
+            queue.copy_revision, queue.replaced_revision = stored.copy_revision, stored.replaced_revision
+            queue.age = QueueAge(stored.since_ms, stored.round_ms, stored.round_revision, stored.reached)
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms
         space.hand = head.hand
@@ -424,8 +438,8 @@ class Builder:
             raise ValueError("a record has no header")
         if not part.consumer:
             self.space.buckets.append(keys, records)
-        elif part.consumer in self.space.queues:
-            self.space.queues[part.consumer].records.append(keys, records)
+        elif (queue := self.space.queues.get(part.consumer)) is not None:
+            (queue.refused if part.refused else queue.records).append(keys, records)
         else:
             raise ValueError("records belong to a consumer that does not exist")
 

@@ -7,7 +7,11 @@ recency is.
 A queue also knows which ranges the consumer has copied. A page of any other range has all keys that exist
 there. So the first copy needs no second mechanism, and no change can fall between it and the queue.
 
+A change that the consumer has refused is set aside, in further buckets. It takes a revision of its own
+there, so no earlier page can confirm it.
+
 Invariants:
+- A key is either queued or set aside, never both.
 - A queued record has the revision of its change, and only a later change replaces it.
 - A page has every queued change of its range. So a range and the shard's revision name exactly what the
   consumer has seen, also after splits and merges: revisions only grow.
@@ -18,7 +22,8 @@ See docs/design/change-queues.md.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator, Sequence
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from operator import itemgetter
 from typing import Final
@@ -31,11 +36,15 @@ from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
 from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.keyspace.queue_age import QueueAge
 from holdfast_node.cache.policy import Consumer
-from holdfast_node.cache.results import ChangePage, QueuedChange
+from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.
 _GONE, _HAS_VALUE, _KIND = 0x80, 0x40, 0x0F
+# After the header of a record that is set aside: the revision of its change, whether it is from a copy, and
+# the length of the reason. Then the reason and the value follow.
+_ASIDE: Final = struct.Struct("<Q?H")
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
 
@@ -44,59 +53,139 @@ class ChangeQueue:
     """See the module docstring.
 
     Attributes:
+        bytes_max: the consumer's, or less while a node lacks memory.
         copied: disjoint, in order, and not adjacent.
         copy_revision: where the present copy began. An earlier page was not part of it.
+        replaced_revision: when a change last replaced one that was set aside. An earlier page may have
+            skipped a key that is queued now.
+        confirmations: how many this object has applied. Not part of the state.
     """
 
-    __slots__ = ("consumer", "copied", "copy_revision", "records")
+    __slots__ = (
+        "_passed", "age", "bytes_max", "confirmations", "consumer", "copied", "copy_revision", "records",
+        "refused", "replaced_revision",
+    )  # fmt: skip
 
     def __init__(self, consumer: Consumer, revision: int) -> None:
         self.consumer = consumer
-        self.records = Buckets()
+        self.bytes_max = consumer.bytes_max
+        self.records, self.refused = Buckets(), Buckets()
         self.copied: tuple[KeyRange, ...] = () if consumer.copies else (EVERYWHERE,)
         self.copy_revision = revision
+        self.replaced_revision = self.confirmations = 0
+        self.age = QueueAge()
+        # For keys that had changed again when they were confirmed: the revision of that page, and the reason
+        # of a refusal. Not part of the state: a replica that lacks it learns it from the next confirmation.
+        self._passed: dict[bytes, tuple[int, str]] = {}
+
+    # ---- facts ----
+
+    @property
+    def byte_count(self) -> int:
+        return self.records.byte_count + self.refused.byte_count
 
     @property
     def is_full(self) -> bool:
-        return self.records.byte_count >= self.consumer.bytes_max
+        return self.byte_count >= self.bytes_max
+
+    def has_page(self, span: KeyRange) -> bool:
+        """Whether the range has changes, or has to be copied."""
+        if not self._has_copied(span):
+            return True
+        return self.records.key_count > 0 and any(self.records.items(*span))
+
+    def refusal_of(self, key: bytes) -> str:
+        """Why the key's change is set aside; empty: it is not."""
+        record = self.refused.get(key)
+        return "" if record is None else _refused_change_of(key, record, 0).refusal
+
+    def verdict(self, keys: Buckets, key: bytes, revision: int) -> str | None:
+        """Why the key's write of this revision was refused. Empty: it is confirmed. None: it still waits."""
+        if refusal := self.refusal_of(key):
+            return refusal
+        if self.records.get(key) is None:
+            is_copied = any(key in span for span in self.copied)
+            return "" if is_copied or keys.get(key) is None else None
+        page_revision, refusal = self._passed.get(key, (-1, ""))
+        return refusal if page_revision >= revision else None
+
+    def figures(self, keys: Buckets, span: KeyRange, now_ms: int) -> QueueFigures:
+        """keys, span, now_ms: of the shard. Takes time for the number of buckets while a copy goes on."""
+        is_copying, uncopied_keys = not self._has_copied(span), 0
+        for bucket in keys.buckets_from() if is_copying else ():
+            if not any(max(bucket.start, span.start) in copied for copied in self.copied):
+                uncopied_keys += len(bucket.records)
+        return QueueFigures(
+            consumer=self.consumer.id,
+            keys=self.records.key_count,
+            bytes=self.byte_count,
+            refused=self.refused.key_count,
+            oldest_ms=max(0, now_ms - self.age.since_ms) if self.records.key_count else 0,
+            fullness=self.byte_count / max(1, self.bytes_max),
+            uncopied_keys=uncopied_keys,
+            copying_shards=int(is_copying),
+        )
+
+    def _has_copied(self, span: KeyRange) -> bool:
+        return any(copied.covers(span) for copied in self.copied)
 
     # ---- changes in ----
 
-    def add(self, changes: Sequence[Change]) -> None:
-        """Queues those of the changes that the consumer wants. There is at least one."""
-        consumer, records, revision = self.consumer, self.records, changes[-1][2]
+    def add(self, changes: Sequence[Change], stamp_ms: int) -> None:
+        """Queues those of the changes that the consumer wants."""
+        consumer = self.consumer
+        if consumer.stores:
+            changes = [change for change in changes if change[0] == PUT]
         if consumer.prefix:
-            changes = [change for change in changes if consumer.wants(change[1])]
+            prefix, skipped = consumer.prefix, consumer.hash_bytes
+            changes = [change for change in changes if change[1].startswith(prefix, skipped)]
+        if not changes:
+            return
+        revision, store = changes[-1][2], self.records.set
+        self._note_arrival(stamp_ms, revision)
         for change in changes:
-            kind, key, record = change[0], change[1], change[3]
-            if kind == PUT:
-                assert record is not None, "a put has a record"
-                records.set(key, record)
-            elif not consumer.stores:
-                records.set(key, self._record_of(change))
-        if changes and consumer.starts_over and self.is_full:
-            self.records = Buckets()
+            record = change[3]
+            store(change[1], record if change[0] == PUT and record else self._record_of(change))
+        if self.refused.key_count:
+            self._replace_refused([change[1] for change in changes], revision)
+        if consumer.starts_over and self.is_full:
+            self.records, self.refused = Buckets(), Buckets()
             self.copy_again(revision)
 
-    def add_removal(self, key: bytes, revision: int) -> None:
+    def add_removal(self, key: bytes, revision: int, stamp_ms: int) -> None:
         """For a consumer that stores. The key need not have existed."""
         if self.consumer.wants(key):
+            self._note_arrival(stamp_ms, revision)
             self.records.set(key, HEADER.pack(_GONE | DELETED, revision, 0))
+            self._replace_refused((key,), revision)
 
     def copy_again(self, revision: int) -> None:
         """Keys have changed without being queued."""
         if self.consumer.copies:
             self.copied, self.copy_revision = (), revision
 
+    def _note_arrival(self, stamp_ms: int, revision: int) -> None:
+        if not self.records.key_count:
+            self.age = QueueAge(stamp_ms, stamp_ms, revision)
+
+    def _replace_refused(self, keys: Iterable[bytes], revision: int) -> None:
+        for key in keys:
+            if self.refused.remove(key) is not None:
+                self.replaced_revision = revision
+
     def _record_of(self, change: Change) -> bytes:
         kind, key, revision, record = change[:4]
         if kind == TOUCHED:  # its record has the revision of the value, which may have been taken
             assert record is not None, "a touch has a record"
             return HEADER.pack(0, revision, HEADER.unpack_from(record)[2]) + record[HEADER_BYTES:]
-        queued = self.records.get(key)
-        if kind == DELETED or queued is None or queued[0] & _GONE:
+        before = None
+        if (queued := self.records.get(key)) is not None:
+            before = _change_of(key, queued, 0)
+        elif (aside := self.refused.get(key)) is not None:
+            before = _refused_change_of(key, aside, 0)
+        if kind == DELETED or before is None or before.value is None:
             return HEADER.pack(_GONE | kind, revision, 0)
-        return HEADER.pack(_GONE | _HAS_VALUE | kind, revision, 0) + queued[HEADER_BYTES:]
+        return HEADER.pack(_GONE | _HAS_VALUE | kind, revision, 0) + before.value
 
     # ---- changes out ----
 
@@ -106,16 +195,31 @@ class ChangeQueue:
         found = self.records.items(span.start, end)
         if is_copy:
             found = _without_repeats(heapq.merge(found, keys.items(span.start, end), key=itemgetter(0)))
-        changes: list[QueuedChange] = []
-        size = 0
-        for visited, (key, record) in enumerate(found):
-            if len(changes) >= limit or size >= limits.SCAN_BYTES_MAX or visited >= limits.SCAN_VISITS_MAX:
-                end = key
-                break
-            if self.consumer.wants(key):
-                changes.append(_change_of(key, record, stamp_ms))
-                size += len(record)
-        return ChangePage(tuple(changes), KeyRange(span.start, end), revision, is_copy)
+        items, following = self._first_items(found, limit)
+        changes = [_change_of(key, record, stamp_ms) for key, record in items]
+        if is_copy:
+            changes = [each._replace(copied=self.records.get(each.key) is None) for each in changes]
+        return ChangePage(tuple(changes), KeyRange(span.start, following or end), revision, is_copy)
+
+    def take_refused(self, span: KeyRange, limit: int, revision: int, stamp_ms: int) -> ChangePage:
+        """As `take`, for the changes that are set aside."""
+        items, following = self._first_items(self.refused.items(*span), limit)
+        changes = tuple(_refused_change_of(key, record, stamp_ms) for key, record in items)
+        return ChangePage(changes, KeyRange(span.start, following or span.end), revision, False)
+
+    def _first_items(
+        self, found: Iterable[tuple[bytes, bytes]], limit: int
+    ) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        """The wanted ones that fit a page, and the key after them; b'': there is none."""
+        items: list[tuple[bytes, bytes]] = []
+        prefix, skipped, size = self.consumer.prefix, self.consumer.hash_bytes, 0
+        for visited, item in enumerate(found):
+            if len(items) >= limit or size >= limits.SCAN_BYTES_MAX or visited >= limits.SCAN_VISITS_MAX:
+                return items, item[0]
+            if item[0].startswith(prefix, skipped):
+                items.append(item)
+                size += len(item[1])
+        return items, b""
 
     def _first_part(self, span: KeyRange) -> tuple[bool, bytes]:
         """Whether the range begins with keys that have to be copied, and where that changes."""
@@ -126,36 +230,110 @@ class ChangeQueue:
                 return True, copied.start
         return True, span.end
 
-    def confirm(self, span: KeyRange, revision: int) -> tuple[int, bytes]:
-        """Removes the changes of a page. Returns how many, and where to continue; b'': all are removed."""
+    def set_aside(
+        self, keys: Buckets, refusals: Mapping[bytes, str], page_revision: int, revision: int
+    ) -> int:
+        """Moves these changes of a page out of the queue, before it is confirmed. Returns how many.
+
+        keys: of the shard. revision: a new one.
+        """
+        count = 0
+        for key, reason in refusals.items():
+            record = self.records.get(key)
+            is_copied = record is None
+            if is_copied and self.consumer.wants(key) and not any(key in span for span in self.copied):
+                record = keys.get(key) if self.refused.get(key) is None else None
+            if record is not None and HEADER.unpack_from(record)[1] <= page_revision:
+                self._keep_refused(
+                    _change_of(key, record, 0)._replace(copied=is_copied), record, reason, revision
+                )
+                self.records.remove(key)
+                self._passed.pop(key, None)
+                count += 1
+        return count
+
+    def refuse_again(self, refusals: Mapping[bytes, str], page_revision: int, revision: int) -> int:
+        """As `set_aside`, for a page of `take_refused`."""
+        count = 0
+        for key, reason in refusals.items():
+            record = self.refused.get(key)
+            if record is not None and HEADER.unpack_from(record)[1] <= page_revision:
+                self._keep_refused(_refused_change_of(key, record, 0), record, reason, revision)
+                count += 1
+        return count
+
+    def _keep_refused(self, change: QueuedChange, record: bytes, reason: str, revision: int) -> None:
+        first, _, deadline_ms = HEADER.unpack_from(record)
+        text = reason.encode()
+        head = HEADER.pack(first, revision, deadline_ms) + _ASIDE.pack(
+            change.revision, change.copied, len(text)
+        )
+        self.refused.set(change.key, head + text + (change.value or b""))
+
+    def confirm(
+        self, span: KeyRange, revision: int, refusals: Mapping[bytes, str], now: tuple[int, int]
+    ) -> tuple[int, bytes]:
+        """Removes the changes of a page. Returns how many, and where to continue; b'': all are removed.
+
+        now: the stamp and the revision of the shard.
+        """
+        self.confirmations += 1
         if (
             revision >= self.copy_revision
             and len(copied := _united((*self.copied, span))) <= COPIED_RANGES_MAX
         ):
             self.copied = copied
-        found = list(islice(self.records.items(*span), limits.DELETE_VISITS_MAX + 1))
-        following = found.pop()[0] if len(found) > limits.DELETE_VISITS_MAX else b""
-        seen = [key for key, record in found if HEADER.unpack_from(record)[1] <= revision]
-        for key in seen:
-            self.records.remove(key)
-        return len(seen), following
+        removed, newer, following = _remove_up_to(self.records, span, revision)
+        passed = self._passed
+        for key in removed if passed else ():
+            passed.pop(key, None)
+        if self.consumer.stores and revision >= self.replaced_revision:
+            for key in newer:
+                if key in refusals or passed.get(key, (-1,))[0] < revision:
+                    passed[key] = revision, refusals.get(key, "")
+        self.age = self.age.after(self.records, KeyRange(span.start, following or span.end), revision, now)
+        return len(removed), following
+
+    def confirm_refused(self, span: KeyRange, revision: int) -> tuple[int, bytes]:
+        """As `confirm`, for a page of `take_refused`."""
+        self.confirmations += 1
+        removed, _, following = _remove_up_to(self.refused, span, revision)
+        return len(removed), following
 
     # ---- hand-over ----
 
     def cut(self, span: KeyRange) -> ChangeQueue:
         """The queue of a shard that continues with this range."""
         part = ChangeQueue(self.consumer, self.copy_revision)
-        part.records = self.records.cut(*span)
+        part.records, part.refused = self.records.cut(*span), self.refused.cut(*span)
+        part.bytes_max, part.age, part.replaced_revision = self.bytes_max, self.age, self.replaced_revision
         if self.consumer.copies:
             part.copied = _united(copied.intersect(span) for copied in self.copied)
         return part
 
     def extend(self, following: ChangeQueue, shift_ms: int) -> None:
         """Adds the queue of a merge's next source, whose clock is `shift_ms` behind."""
-        records = following.records.shifted(shift_ms) if shift_ms else following.records
-        self.records = self.records.joined(records)
+        times = [queue.age.since_ms for queue in (self, following) if queue.records.key_count]
+        self.age = QueueAge(min(times, default=0), min(times, default=0))
+        self.records = self.records.joined(following.records.shifted(shift_ms))
+        self.refused = self.refused.joined(following.refused.shifted(shift_ms))
         self.copied = _united((*self.copied, *following.copied))
         self.copy_revision = max(self.copy_revision, following.copy_revision)
+        self.replaced_revision = max(self.replaced_revision, following.replaced_revision)
+
+
+def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[list[bytes], list[bytes], bytes]:
+    """Returns the keys that it has removed, those that are newer, and where to continue; b'': nowhere."""
+    found = list(islice(records.items(*span), limits.DELETE_VISITS_MAX + 1))
+    following = found.pop()[0] if len(found) > limits.DELETE_VISITS_MAX else b""
+    removed, newer = [], []
+    for key, record in found:
+        if HEADER.unpack_from(record)[1] <= revision:
+            records.remove(key)
+            removed.append(key)
+        else:
+            newer.append(key)
+    return removed, newer, following
 
 
 def _change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
@@ -166,6 +344,13 @@ def _change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
         )
     ttl_ms = max(deadline_ms - stamp_ms, 1) if deadline_ms else 0
     return QueuedChange(PUT, key, record[HEADER_BYTES:], revision, ttl_ms)
+
+
+def _refused_change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
+    revision, is_copied, reason_bytes = _ASIDE.unpack_from(record, HEADER_BYTES)
+    rest = record[HEADER_BYTES + _ASIDE.size :]
+    change = _change_of(key, record[:HEADER_BYTES] + rest[reason_bytes:], stamp_ms)
+    return change._replace(revision=revision, copied=is_copied, refusal=rest[:reason_bytes].decode())
 
 
 def _without_repeats(items: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:

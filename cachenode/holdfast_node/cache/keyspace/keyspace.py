@@ -39,7 +39,6 @@ class Keyspace:
     )  # fmt: skip
 
     def __init__(self, policy: Policy) -> None:
-        self.policy = policy
         self.revision = 0
         self.level = 0  # see feature_levels.py
         self.stamp_ms = 0
@@ -48,7 +47,7 @@ class Keyspace:
         self.buckets = Buckets()
         self.history = History()
         # By the id of the consumer, in the order of the policy.
-        self.queues = {each.id: ChangeQueue(each, 0) for each in policy.consumers}
+        self.queues: dict[int, ChangeQueue] = {}
         self._queued_events = 0  # those of the history that the queues have had
         # A queue that refuses writes was full when this entry began.
         self.has_full_queue = False
@@ -60,6 +59,7 @@ class Keyspace:
         # For metrics, since this process started. They are not part of the state.
         self.evicted_total = 0
         self.expired_total = 0
+        self.set_policy(policy)
 
     @property
     def deadlines(self) -> Deadlines:
@@ -82,6 +82,7 @@ class Keyspace:
         for consumer in policy.consumers:
             queue = self.queues[consumer.id] = before.get(consumer.id) or ChangeQueue(consumer, self.revision)
             queue.consumer = consumer
+            queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
 
     def unqueued_changes(self) -> list[Change]:
         """This entry's changes since the last call. The caller adds them to the queues."""
@@ -93,7 +94,7 @@ class Keyspace:
         """Brings the queues up to date."""
         if changes := self.unqueued_changes():
             for queue in self.queues.values():
-                queue.add(changes)
+                queue.add(changes, self.stamp_ms)
 
     def end_entry(self) -> None:
         """Queues the entry's changes, and trims the history to its bounds."""

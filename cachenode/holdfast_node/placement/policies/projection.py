@@ -70,7 +70,10 @@ class ProjectedShard(NamedTuple):
     @property
     def memory_bytes(self) -> int:
         """An estimate of the memory that each of its replicas takes."""
-        return self.load.bytes + self.load.keys * KEY_MEMORY_BYTES if self.load is not None else 0
+        if self.load is None:
+            return 0
+        keys = self.load.keys + sum(queue.keys + queue.refused for queue in self.load.queues)
+        return self.load.bytes_with_queues + keys * KEY_MEMORY_BYTES
 
     @property
     def ops_per_s(self) -> int:

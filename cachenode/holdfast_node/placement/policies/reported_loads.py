@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from holdfast_node.cache.results import QueueFigures
 from holdfast_node.node_messages import MemoryReport
 
 Key = bytes
@@ -54,6 +55,7 @@ class ShardLoad(NamedTuple):
             there is none.
         hot_key: a key with most of the load, in the form that clients use; None: there is none.
         has_quorum: whether a majority has confirmed its leader.
+        queues: one for each consumer.
     """
 
     leader: int = 0
@@ -64,6 +66,11 @@ class ShardLoad(NamedTuple):
     middle_by_load: Key = b""
     hot_key: Key | None = None
     has_quorum: bool = True
+    queues: tuple[QueueFigures, ...] = ()
+
+    @property
+    def bytes_with_queues(self) -> int:
+        return self.bytes + sum(queue.bytes for queue in self.queues)
 
 
 class Loads(NamedTuple):

@@ -18,6 +18,8 @@ from holdfast_node.placement.policies.projection import ProjectedCluster, Projec
 
 SHARDS_IN_MEMORY = 8
 """A shard that never evicts is split at this part of a node's memory, so that it can still move."""
+MERGE_FULLNESS = 0.125
+"""A merged queue has the bound of one. Fuller queues would come near it."""
 RESERVE_SHARE = 0.2
 """Of a node's memory: what splits may use besides its memory for keys."""
 
@@ -161,7 +163,8 @@ def _are_small(cluster: ProjectedCluster, left: ProjectedShard, right: Projected
     return (
         left.load is not None
         and right.load is not None
-        and left.load.bytes + right.load.bytes < limit
+        and left.load.bytes_with_queues + right.load.bytes_with_queues < limit
+        and all(queue.fullness < MERGE_FULLNESS for queue in (*left.load.queues, *right.load.queues))
         and left.load.ops_per_s + right.load.ops_per_s <= COLD_OPS_PER_S
     )
 

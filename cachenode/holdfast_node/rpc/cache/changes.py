@@ -1,147 +1,203 @@
-"""The handlers of holdfast.v1.Changes. They turn a consumer's calls into operations on single shards."""
+"""The handlers of holdfast.v1.Changes. They check a consumer's calls; queues.py takes them to the shards."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import aclosing
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.protocol.arguments import checked_namespace
-from holdfast.errors import BusyError, HoldfastError, Reason, error
+from holdfast.errors import Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
 from holdfast.v1 import cache_pb2
 from holdfast.v1 import changes_pb2 as pb
 
-from holdfast_node.cache.policy import Consumer
-from holdfast_node.node.node import NodeCore
+from holdfast_node import limits
+from holdfast_node.cache.encoding.bounds import key_problem
+from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Method, methods_of
-from holdfast_node.requests.request import Asked
+from holdfast_node.rpc.cache.queue_waits import QueueWaits
+from holdfast_node.rpc.cache.queues import PAUSE_S, Queues
 from holdfast_node.rpc.text import add_text_to_changes
 from holdfast_node.v1.frame_pb2 import Receipt
 
-POLL_S: Final = 0.025
-"""Between the rounds of a Take that waits."""
 WAIT_SHARE: Final = 0.5
-"""Of a call's time, after which a Take answers with what it has."""
-NEWS_S: Final = 1.0
-"""How long this node may take to learn of a new consumer."""
+ANSWER_SHARE: Final = 0.75
+"""Of a call's time: after these a Take no longer waits for changes, and no longer skips empty shards."""
 
 
 class ChangesService:
     """See the module docstring."""
 
-    def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway) -> None:
-        self._context, self._core, self._gateway = context, core, gateway
+    def __init__(self, context: NodeContext, queues: Queues, forwarder: Forwarder) -> None:
+        self._context, self._queues, self._waits = context, queues, QueueWaits(context, forwarder)
 
     def methods(self) -> list[Method]:
         """What the main port serves."""
-        return methods_of(pb, "Changes", {"Take": self._take, "Confirm": self._confirm})
+        return methods_of(pb, "Changes", {"Take": self._take, "Confirm": self._confirm, "Wait": self._wait})
 
     async def _take(self, request: pb.ChangesTakeRequest, call: Call) -> pb.ChangesTakeResponse:
-        namespace = await self._enter("Take", request, call)
-        consumer, now = await self._consumer(namespace, request.consumer, call), self._context.now
-        answer_at = call.began + WAIT_SHARE * (call.deadline - call.began)
-        is_new_round = not (start := getattr(request, "from"))
-        waits_until = min(answer_at, call.began + is_new_round * request.wait_ms / 1000)
+        namespace = await self._enter_as_admin("Take", request, call)
+        span = _checked_span(request)
+        if request.incarnation:
+            self._check_incarnation(request.incarnation, "incarnation")
+        consumer = await self._queues.consumer(
+            namespace, call, name=request.consumer, number=request.consumer_id
+        )
+        if call.is_forwarded:  # another node waits for the replicas here
+            await self._waits.for_page(request, consumer.id, call.deadline, call)
+            return pb.ChangesTakeResponse()
+        confirmed = 0
+        if request.receipt or request.refusals:
+            confirmed = await self._confirm_page(request, call)
+            request.ClearField("receipt")
+            request.ClearField("refusals")
+        take = cache_pb2.Take(
+            consumer=consumer.id, places=span._asdict(), limit=request.limit, refused=request.refused
+        )
+        allowed_s = call.deadline - call.began
+        wait_s = 0.0 if request.refused else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
+        waits_until, answer_at = call.began + wait_s, call.began + ANSWER_SHARE * allowed_s
+        pause_s = 0.0
         while True:
-            take = cache_pb2.Take(
-                consumer=consumer.id, places=cache_pb2.Places(start=start), limit=request.limit
-            )
-            page = (await self._ask(namespace, cache_pb2.Operation(take=take), call)).changes
-            start = page.places.end
-            if page.changes or page.is_copy or now() >= (answer_at if start else waits_until):
-                return self._response(consumer, page, has_text=request.text)
-            if not start:
-                await asyncio.sleep(POLL_S)
+            await self._waits.for_page(request, consumer.id, waits_until, call)
+            response = await self._first_page(namespace, take, answer_at, call)
+            if response.receipt or self._context.now() >= waits_until or self._context.closing:
+                break
+            await asyncio.sleep(pause_s)  # the hint was wrong, and may be so again
+            pause_s = PAUSE_S
+        response.confirmed = confirmed
+        if request.text:
+            add_text_to_changes(response.changes)
+        return response
 
-    def _response(self, consumer: Consumer, page: Any, *, has_text: bool) -> pb.ChangesTakeResponse:
-        incarnation = self._context.incarnation
+    async def _first_page(
+        self, namespace: str, take: cache_pb2.Take, answer_at: float, call: Call
+    ) -> pb.ChangesTakeResponse:
+        """Skips the pages that have nothing to confirm, until `answer_at`."""
+        incarnation, times = self._context.incarnation, []
+        async with aclosing(self._queues.pages(namespace, take, call)) as pages:
+            async for page, complete_ms in pages:
+                times.append(complete_ms)
+                if page.changes or page.is_copy or self._context.now() >= answer_at:
+                    break
         response = pb.ChangesTakeResponse(
             changes=page.changes,
             places=page.places,
             is_copy=page.is_copy,
-            revision=page.revision,
-            next=page.places.end,
+            next=b"" if page.places.end == take.places.end else page.places.end,
             incarnation=incarnation,
+            complete_ms=min(times),
+            consumer_id=take.consumer,
         )
         if page.changes or page.is_copy:
-            confirm = cache_pb2.Confirm(consumer=consumer.id, places=page.places, revision=page.revision)
+            confirm = cache_pb2.Confirm(
+                consumer=take.consumer, places=page.places, revision=page.revision, refused=take.refused
+            )
             response.receipt = Receipt(confirm=confirm, incarnation=incarnation).SerializeToString()
-        if has_text:
-            add_text_to_changes(response.changes)
         return response
 
     async def _confirm(self, request: pb.ChangesConfirmRequest, call: Call) -> pb.ChangesConfirmResponse:
-        namespace = await self._enter("Confirm", request, call)
-        confirm, confirmed = self._opened(namespace, request.receipt), 0
-        rest = part = KeyRange(confirm.places.start, confirm.places.end)
-        while True:
-            confirm.places.start, confirm.places.end = part
-            try:
-                result = await self._ask(namespace, cache_pb2.Operation(confirm=confirm), call)
-            except HoldfastError as problem:
-                if problem.reason is not Reason.CROSS_SHARD or not problem.shards:
-                    raise
-                part = rest.intersect(problem.shards[0].range)  # its shard was split
-                continue
-            confirmed += result.deleted
-            if not result.more and part.end == rest.end:
-                return pb.ChangesConfirmResponse(confirmed=confirmed)
-            rest = part = KeyRange((result.next or part.start) if result.more else part.end, rest.end)
+        await self._enter_as_admin("Confirm", request, call)
+        return pb.ChangesConfirmResponse(confirmed=await self._confirm_page(request, call))
 
-    def _opened(self, namespace: str, data: bytes) -> cache_pb2.Confirm:
-        """The operation in a receipt. Raises INVALID."""
+    async def _confirm_page(
+        self, request: pb.ChangesConfirmRequest | pb.ChangesTakeRequest, call: Call
+    ) -> int:
         try:
-            receipt = Receipt.FromString(data)
+            receipt = Receipt.FromString(request.receipt)
         except WireError:
-            raise messages.invalid("receipt", "is not that of a Take") from None
-        is_known = any(each.id == receipt.confirm.consumer for each in self._consumers(namespace))
-        if not is_known or receipt.incarnation != self._context.incarnation:
-            why = f"is of no present consumer of namespace {namespace}, or from before a recovery: take again"
-            raise messages.invalid("receipt", why)
-        return receipt.confirm
+            receipt = Receipt()
+        page = receipt.confirm
+        if not page.consumer or page.refusals:
+            raise messages.invalid("receipt", "is not that of a Take" if request.receipt else "is required")
+        self._check_incarnation(receipt.incarnation, "receipt")
+        await self._queues.consumer(request.namespace, call, number=page.consumer)
+        span = KeyRange(page.places.start, page.places.end)
+        refusals = self._refusals(request.namespace, request.refusals, span)
+        return await self._queues.confirm(request.namespace, page, refusals, call)
 
-    async def _enter(self, method: str, request: Any, call: Call) -> str:
-        """Returns the namespace. Raises HoldfastError."""
+    def _refusals(
+        self, namespace: str, refusals: Sequence[cache_pb2.RefusedKey], span: KeyRange
+    ) -> dict[bytes, cache_pb2.RefusedKey]:
+        """By place, with reasons that are not too long. Raises INVALID."""
+        if len(refusals) > limits.SCAN_ITEMS_MAX:
+            raise messages.invalid(
+                "refusals", f"may have {limits.SCAN_ITEMS_MAX} keys, but has {len(refusals)}"
+            )
+        found = {}
+        for at, each in enumerate(refusals):
+            place = self._place(namespace, f"refusals[{at}].key", each.key)
+            if place not in span:
+                raise messages.invalid(
+                    f"refusals[{at}].key", f"{each.key[:80]!r} is not of the receipt's page"
+                )
+            if not each.reason:
+                raise messages.invalid(f"refusals[{at}].reason", "is required")
+            reason = each.reason.encode()[: limits.REFUSAL_REASON_BYTES_MAX].decode(errors="ignore")
+            found[place] = cache_pb2.RefusedKey(key=each.key, reason=reason)
+        return found
+
+    async def _wait(self, request: pb.ChangesWaitRequest, call: Call) -> pb.ChangesWaitResponse:
+        namespace = await self._enter(request)
+        if request.key and request.key_text:
+            raise messages.invalid("key_text", "excludes key")
+        request.key, request.key_text = request.key or request.key_text.encode(), ""
+        if self._context.gate.is_active:
+            rights = call.caller.enter(namespace)
+            if not request.key.startswith(rights.read + rights.write):
+                fields = {"act": "Changes/Wait", "namespace": namespace, "keys": [request.key[:1024]]}
+                raise call.caller.denied(f"read or write this key of namespace {namespace}", fields)
+        place = self._place(namespace, "key", request.key)
+        self._queues.check_level()
+        await self._waits.stored(request, place, call)
+        return pb.ChangesWaitResponse()
+
+    # ---- checks: they raise HoldfastError ----
+
+    async def _enter(self, request: Any) -> str:
+        """Sets the request's namespace if it is absent, and returns it."""
         await self._context.formed()
-        namespace, act = checked_namespace(request.namespace or DEFAULT_NAMESPACE), f"Changes/{method}"
+        request.namespace = namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        return namespace
+
+    async def _enter_as_admin(self, method: str, request: Any, call: Call) -> str:
+        namespace, act = await self._enter(request), f"Changes/{method}"
         if self._context.gate.is_active and not call.caller.grants(act).administers(namespace):
             what = f"call {act}, which needs the right admin on namespace {namespace}"
             raise call.caller.denied(what, {"act": act, "namespace": namespace})
         return namespace
 
-    def _consumers(self, namespace: str) -> tuple[Consumer, ...]:
-        space = self._core.namespaces.get(namespace)
-        return () if space is None else space.consumers
+    def _place(self, namespace: str, field: str, key: bytes) -> bytes:
+        if not 0 < len(key) <= limits.KEY_BYTES_MAX:
+            raise messages.refusal_of(key_problem(field, key))
+        units = self._context.routing.hashed_by(namespace)
+        return key if units is None else units.placed(key)
 
-    async def _consumer(self, namespace: str, name: str, call: Call) -> Consumer:
-        """Raises INVALID."""
-        until = call.began + min(NEWS_S, WAIT_SHARE * (call.deadline - call.began))
-        while not (found := [each for each in self._consumers(namespace) if each.name == name]):
-            if self._context.now() >= until:
-                known = ", ".join(each.name for each in self._consumers(namespace)) or "none"
-                why = f"{name[:80]!r} is no consumer of namespace {namespace}; it has: {known}"
-                raise messages.invalid("consumer", why)
-            await asyncio.sleep(POLL_S)
-        return found[0]
+    def _check_incarnation(self, incarnation: int, field: str) -> None:
+        if incarnation != self._context.incarnation:
+            message = (
+                f"the cluster was recovered or created again: its incarnation is {self._context.incarnation},"
+                f" not {incarnation}. It may have lost changes, so compare its keys with the consumer's"
+            )
+            raise error(Reason.BAD_TOKEN, message, field=field)
 
-    async def _ask(self, namespace: str, operation: cache_pb2.Operation, call: Call) -> cache_pb2.Result:
-        """Waits for a shard that is busy, or does not have the consumer yet."""
-        while True:
-            step = Call(call.caller.cleared(namespace), self._context.now())
-            step.deadline = call.deadline
-            if step.deadline <= step.began:
-                raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
-            try:
-                return (await self._gateway.ask(Asked(namespace, operation), step)).result
-            except BusyError as busy:
-                pause_s = max(POLL_S, busy.retry_after_ms / 1000)
-                if step.began + 2 * pause_s >= call.deadline:
-                    raise
-            finally:
-                step.end()
-            await asyncio.sleep(pause_s)
+
+def _checked_span(request: pb.ChangesTakeRequest) -> KeyRange:
+    """Raises INVALID, also for the other fields that a shard would refuse only after a wait."""
+    span = KeyRange(getattr(request, "from"), request.until)
+    if not request.consumer:
+        raise messages.invalid("consumer", "is required")
+    if request.limit > limits.SCAN_ITEMS_MAX:
+        raise messages.invalid("limit", f"may be up to {limits.SCAN_ITEMS_MAX}; it is {request.limit}")
+    for field, place in zip(("from", "until"), span, strict=True):
+        if len(place) > limits.PLACE_BYTES_MAX:
+            raise messages.invalid(field, f"may have {limits.PLACE_BYTES_MAX} bytes, but has {len(place)}")
+    if span.is_empty():
+        raise messages.invalid("until", "must be after from")
+    return span

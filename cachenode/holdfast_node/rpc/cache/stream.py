@@ -157,10 +157,12 @@ class CacheStream:
         if refusal is not None:
             self._refuse(self._frame(raw, context.tenants.strangers), len(data), raw.operations, refusal)
         elif raw.operations:
-            self._admit(self._frame(raw, self._tenant(raw.namespace or DEFAULT_NAMESPACE)), data, raw)
+            self._admit(self._frame(raw, self._tenant(raw)), data, raw)
 
-    def _tenant(self, namespace: str) -> Tenant:
-        context = self._context
+    def _tenant(self, raw: private.RawStreamRequest) -> Tenant:
+        context, namespace = self._context, raw.namespace or DEFAULT_NAMESPACE
+        if self._is_node and raw.for_consumers:
+            return context.tenants.consumers
         if context.gate.enabled and not self._is_node and not any(self._caller.rights_to(namespace)):
             return context.tenants.strangers
         return context.tenants.of(namespace)

@@ -6,6 +6,7 @@ Pure: no clock, network, files.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import reduce
 from typing import Any
 
 from holdfast._shared.protocol.shard_messages import shard_message
@@ -17,7 +18,8 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1 import types_pb2
 
 from holdfast_node import limits
-from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.policy import Consumer, Eviction
+from holdfast_node.cache.results import QueueFigures
 from holdfast_node.config import ConfigError, check_grpc_address
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
 from holdfast_node.feature_levels import EVICTION_LEVEL
@@ -261,12 +263,22 @@ def namespace_message(
         hashed=namespace.hashed,
         limits=limits_message(namespace.limits),
         eviction_policy=namespace.eviction_policy,
-        consumers=[consumer.message() for consumer in namespace.consumers],
+        consumers=[_consumer_message(consumer, len(shards), known) for consumer in namespace.consumers],
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
         uncounted_shards=len(shards) - len(known),
     )
+
+
+def _consumer_message(consumer: Consumer, shard_count: int, loads: Sequence[ShardLoad]) -> types_pb2.Consumer:
+    queues = [queue for load in loads for queue in load.queues if queue.consumer == consumer.id]
+    unreported = QueueFigures(consumer.id, copying_shards=(shard_count - len(queues)) * consumer.copies)
+    message = consumer.message()
+    message.figures.CopyFrom(
+        types_pb2.QueueFigures(**reduce(QueueFigures.plus, queues, unreported)._asdict())
+    )
+    return message
 
 
 def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:

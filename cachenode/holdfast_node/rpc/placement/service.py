@@ -24,6 +24,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
+from holdfast_node.rpc.cache.queues import Queues
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -56,7 +57,10 @@ class Cluster(Protocol):
 class PlacementService:
     """Handlers of Placement."""
 
-    def __init__(self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
+    def __init__(
+        self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder, queues: Queues
+    ) -> None:
+        self._queues = queues
         self._context = context
         self._cluster = cluster
         self._core = core
@@ -80,6 +84,7 @@ class PlacementService:
             "TransferLeader": self.transfer_leader,
         }
         others = self._admin.handlers() | self._upgrade.handlers() | self._usage.handlers()
+        others["SetNamespace"] = self._queues.guarding(others["SetNamespace"])
         return methods_of(pb, "Placement", own | others)
 
     async def get_map(self, request: pb.GetMapRequest, call: Call) -> pb.GetMapResponse:

@@ -1,0 +1,215 @@
+"""The queues of a consumer in all shards, as one node reaches them through its gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from typing import Any, Final
+
+from holdfast.errors import BusyError, HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.placement_pb2 import SetNamespaceRequest
+
+from holdfast_node.cache.policy import Consumer
+from holdfast_node.feature_levels import QUEUES_LEVEL
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.methods import Handler
+from holdfast_node.requests.request import Answered, Asked
+
+PAUSE_S: Final = 0.025
+"""Before something that was not ready is asked again."""
+NEWS_S: Final = 1.0
+"""How long this node may take to learn of a new consumer."""
+PARALLEL_MAX: Final = 16
+"""Shards that are asked together, after as many were empty."""
+OPERATION_REFUSALS_MAX: Final = 500
+"""So many of the longest keys and reasons fit one operation."""
+
+
+class Queues:
+    """See the module docstring. Its methods raise HoldfastError, and check no rights."""
+
+    def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway) -> None:
+        self._context, self._core, self._gateway = context, core, gateway
+
+    async def consumer(self, namespace: str, call: Call, *, name: str = "", number: int = 0) -> Consumer:
+        """The one with this name, or this id, or both. An id is the epoch that created its consumer."""
+        now = self._context.now
+        until = min(now() + NEWS_S, (now() + call.deadline) / 2)
+        while True:
+            space = self._core.namespaces.get(namespace)
+            present = () if space is None else space.consumers
+            for each in present:
+                if name in ("", each.name) and number in (0, each.id):
+                    return each
+            if 0 < number <= self._core.epoch or now() >= until:
+                break
+            await asyncio.sleep(PAUSE_S)
+        if number > self._core.epoch:
+            message = f"this node does not know consumer {number} yet: its map has epoch {self._core.epoch}"
+            raise error(Reason.LAGGING, message)
+        if space is None and not number:
+            raise self._context.routing.unknown_namespace(namespace)
+        self.check_level()
+        names = ", ".join(each.name for each in present) or "none"
+        message = f"namespace {namespace} has no consumer {name[:80]!r}; it has: {names}"
+        if number:
+            message = (
+                f"consumer {name[:80] or number} of namespace {namespace} was dropped, or created again,"
+                " or the namespace was replaced: changes may be missing"
+            )
+        raise error(Reason.UNKNOWN_CONSUMER, message, field="consumer")
+
+    def check_level(self) -> None:
+        if (level := self._context.feature_level) < QUEUES_LEVEL:
+            raise _too_early(level)
+
+    # ---- pages ----
+
+    async def pages(
+        self, namespace: str, take: pb.Take, call: Call
+    ) -> AsyncGenerator[tuple[pb.ChangePage, int]]:
+        """The pages of the Take's places, without a gap. With each, the time at which it was complete."""
+        rest, width = KeyRange(take.places.start, take.places.end), 1
+        while True:
+            entries = self._context.routing.map.overlapping(namespace, rest)[:width]
+            parts = [rest.intersect(entry.range) for entry in entries] or [rest]
+            tasks = [asyncio.create_task(self._page(namespace, take, part, call)) for part in parts]
+            try:
+                for part, task in zip(parts, tasks, strict=True):
+                    if part.start != rest.start:  # the page before has ended within its shard
+                        break
+                    page, complete_ms = await task
+                    yield page, complete_ms
+                    if page.places.end == rest.end:
+                        return
+                    rest = KeyRange(page.places.end, rest.end)
+            finally:
+                abandon(tasks)
+            width = min(2 * width, PARALLEL_MAX)
+
+    async def _page(
+        self, namespace: str, take: pb.Take, span: KeyRange, call: Call
+    ) -> tuple[pb.ChangePage, int]:
+        operation, began = pb.Operation(take=take), self._context.now()
+        operation.take.places.start, operation.take.places.end = span
+        answers, result = await self._ask(namespace, operation, take.consumer, call)
+        # A linearizable read has what was acknowledged before it began, and the stamp is of its end.
+        return result.changes, max(0, answers.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
+
+    async def confirm(
+        self, namespace: str, page: pb.Confirm, refusals: Mapping[bytes, Any], call: Call
+    ) -> int:
+        """Confirms in the shards that have the places now. refusals: each a RefusedKey, by its place."""
+        rest = part = KeyRange(page.places.start, page.places.end)
+        confirmed = 0
+        while True:
+            refused = sorted(place for place in refusals if place in part)
+            if len(refused) > OPERATION_REFUSALS_MAX:
+                part = KeyRange(part.start, refused[OPERATION_REFUSALS_MAX])
+            operation = pb.Operation(confirm=page)
+            operation.confirm.places.start, operation.confirm.places.end = part
+            operation.confirm.refusals.extend(refusals[place] for place in refused[:OPERATION_REFUSALS_MAX])
+            try:
+                result = (await self._ask(namespace, operation, page.consumer, call)).result
+            except HoldfastError as problem:
+                if problem.reason is not Reason.CROSS_SHARD or not problem.shards:
+                    raise
+                part = rest.intersect(problem.shards[0].range)  # its shard was split
+                continue
+            confirmed += result.deleted
+            if not result.more and part.end == rest.end:
+                return confirmed
+            rest = part = KeyRange((result.next or part.start) if result.more else part.end, rest.end)
+
+    async def _ask(self, namespace: str, operation: pb.Operation, consumer: int, call: Call) -> Answered:
+        """Waits for a shard that is busy, or does not have the consumer yet."""
+        while True:
+            step = Call(call.caller.cleared(namespace), self._context.now())
+            step.deadline = call.deadline
+            if step.deadline <= step.began:
+                raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
+            try:
+                return await self._gateway.ask(Asked(namespace, operation), step)
+            except BusyError as busy:
+                pause_s = max(PAUSE_S, busy.retry_after_ms / 1000)
+                if self._context.now() + 2 * pause_s >= call.deadline:
+                    raise
+            finally:
+                step.end()
+            await asyncio.sleep(pause_s)
+            await self.consumer(namespace, call, number=consumer)
+
+    # ---- creating and dropping ----
+
+    def guarding(self, set_namespace: Handler) -> Handler:
+        """The handler of Placement.SetNamespace, with the steps that need the shards."""
+
+        async def handle(request: SetNamespaceRequest, call: Call) -> Any:
+            if call.is_forwarded:
+                return await set_namespace(request, call)
+            if request.drop_consumer and not request.discard_changes:
+                # The leader of the placement group knows a consumer that this node may have missed.
+                before = await set_namespace(SetNamespaceRequest(name=request.name, dry_run=True), call)
+                for each in before.namespace.consumers:
+                    if each.name == request.drop_consumer:
+                        await self._check_confirmed(request.name, Consumer.of(each), call)
+            response = await set_namespace(request, call)
+            if request.HasField("set_consumer"):
+                found = [
+                    each for each in response.namespace.consumers if each.name == request.set_consumer.name
+                ]
+                if not found:  # a leader with an older program ignores the field
+                    raise _too_early(self._context.feature_level)
+                if not request.dry_run:
+                    await self._reach_all_shards(request.name, Consumer.of(found[0]), call)
+            return response
+
+        return handle
+
+    async def _check_confirmed(self, namespace: str, consumer: Consumer, call: Call) -> None:
+        await self.consumer(namespace, call, number=consumer.id)
+        for is_refused in (False, True):
+            take = pb.Take(consumer=consumer.id, limit=1, refused=is_refused)
+            async with aclosing(self.pages(namespace, take, call)) as pages:
+                async for page, _ in pages:
+                    if page.changes:
+                        kind, key = "refused" if is_refused else "unconfirmed", page.changes[0].key[:80]
+                        message = (
+                            f"consumer {consumer.name} has {kind} changes, such as that of key {key!r}:"
+                            " let it finish, or discard them"
+                        )
+                        raise error(Reason.CONDITION_FAILED, message, field="discard_changes")
+
+    async def _reach_all_shards(self, namespace: str, consumer: Consumer, call: Call) -> None:
+        """A shard answers a Take only once it has the queue, and its successors inherit that."""
+        take = pb.Take(consumer=consumer.id, refused=True)
+        try:
+            await self.consumer(namespace, call, number=consumer.id)
+            async for _ in self.pages(namespace, take, call):
+                pass
+        except HoldfastError as problem:
+            message = (
+                f"consumer {consumer.name} exists, but some shards may not keep its changes yet: repeat"
+                f" the call ({problem.message})"
+            )
+            raise error(problem.reason, message, outcome=Outcome.UNKNOWN) from None
+
+
+def abandon(tasks: list[asyncio.Task[Any]]) -> None:
+    """Cancels tasks whose results and errors nobody needs."""
+    for task in tasks:
+        if not task.cancel() and not task.cancelled():
+            task.exception()
+
+
+def _too_early(level: int) -> HoldfastError:
+    message = f"consumers need feature level {QUEUES_LEVEL}, and the cluster has {level}"
+    return error(Reason.CONDITION_FAILED, f"{message}: see `holdfast cluster upgrade`")
