@@ -8,9 +8,9 @@ from contextlib import ExitStack, closing
 import grpc
 import holdfast
 import pytest
-from holdfast._shared.network.channels import refusal_of
+from holdfast._shared.protocol import wire
 from holdfast.errors import Reason
-from holdfast.v1 import cache_pb2, placement_pb2
+from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
 from holdfast.v1 import changes_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
@@ -150,7 +150,9 @@ def refusal(act):
     """The reason and the message with which a call fails."""
     with pytest.raises(grpc.RpcError) as caught:
         act()
-    found = refusal_of(caught.value)
+    found = wire.failure(
+        types_pb2.Error.FromString(dict(caught.value.trailing_metadata())[wire.ERROR_METADATA])
+    )
     return found.reason, found.message
 
 

@@ -58,7 +58,10 @@ class ChangesService:
             request.ClearField("receipt")
             request.ClearField("refusals")
         take = cache_pb2.Take(
-            consumer=consumer.id, places=span._asdict(), limit=request.limit, refused=request.refused
+            consumer=consumer.id,
+            places=cache_pb2.Places(**span._asdict()),
+            limit=request.limit,
+            refused=request.refused,
         )
         allowed_s = call.deadline - call.began
         wait_s = 0.0 if request.refused else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
