@@ -1,0 +1,101 @@
+"""Which part of a key or value goes into which column, and how users write that."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+SECTIONS: Final = ("desired", "reported", "labels")
+DEVICE_FIELDS: Final = (*SECTIONS, "name", "delta", "created", "heard")
+TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "bytes")
+"""For the columns of a table that the job creates."""
+
+_NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
+_PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
+_SOURCE: Final = re.compile(
+    rf"\s*(?P<column>{_NAME})(?::(?P<type>\w+))?(?:=(?P<path>{_PATH}))?(?:,(?=.)|\Z)"
+)
+_QUOTING: Final = 'put a name with . , : or = in double quotes, as in SQL: "a.b"'
+
+
+class Source(msgspec.Struct, frozen=True):
+    """What a column gets. path: of a JSON field; empty: the whole value. type: one of TYPES, or empty."""
+
+    column: str
+    path: tuple[str, ...] = ()
+    type: str = ""
+
+
+class Mapping(msgspec.Struct, frozen=True):
+    """A table and what it gets.
+
+    Attributes:
+        schema: empty: where the database finds the table.
+        key: the column for the key. Absent: the primary key.
+        sources: empty: the column `value`, or the sections of a device.
+        devices: the values are device documents.
+        rounds: numbers and times may lose digits.
+    """
+
+    table: str
+    schema: str = ""
+    key: Source | None = None
+    sources: tuple[Source, ...] = ()
+    keeps_prefix: bool = False
+    devices: bool = False
+    rounds: bool = False
+
+    @property
+    def label(self) -> str:
+        return f"{self.schema}.{self.table}" if self.schema else self.table
+
+    @property
+    def default_sources(self) -> tuple[Source, ...]:
+        if self.devices:
+            return tuple(Source(name, (name,), "json") for name in SECTIONS)
+        return (Source("value"),)
+
+
+def table_of(text: str) -> tuple[str, str]:
+    """The schema and the table in `[SCHEMA.]TABLE`. Raises ValueError."""
+    if not re.fullmatch(_PATH, text) or len(names := _names(text)) > 2:
+        raise ValueError(f"{text!r} is not TABLE or SCHEMA.TABLE; {_QUOTING}")
+    return names[0] if len(names) == 2 else "", names[-1]
+
+
+def fields_of(texts: Iterable[str]) -> tuple[Source, ...]:
+    """Reads lists of `COLUMN[:TYPE][=FIELD]`. Raises ValueError."""
+    return tuple(
+        Source(source.column, source.path or (source.column,), source.type)
+        for text in texts
+        for source in _sources(text)
+    )
+
+
+def column_of(text: str) -> Source:
+    """Reads `COLUMN[:TYPE]`. Raises ValueError."""
+    first, *others = _sources(text)
+    if others or first.path:
+        raise ValueError(f"{text!r} is not one COLUMN; {_QUOTING}")
+    return first
+
+
+def _sources(text: str) -> list[Source]:
+    sources: list[Source] = []
+    at = 0
+    while at < len(text) or not sources:
+        if not (found := _SOURCE.match(text, at)):
+            raise ValueError(f"{text!r} is not COLUMN[:TYPE][=FIELD]; {_QUOTING}")
+        if found["type"] not in (None, *TYPES):
+            raise ValueError(f"the type {found['type']!r} is none of {', '.join(TYPES)}")
+        sources.append(Source(_names(found["column"])[0], _names(found["path"] or ""), found["type"] or ""))
+        at = found.end()
+    return sources
+
+
+def _names(path: str) -> tuple[str, ...]:
+    names = re.findall(_NAME, path)
+    return tuple(name[1:-1].replace('""', '"') if name[0] == '"' else name for name in names)

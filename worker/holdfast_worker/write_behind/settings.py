@@ -1,0 +1,50 @@
+"""What a write-behind job keeps in the cluster: its settings, and its saved state."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final, Literal
+
+import msgspec
+
+from holdfast_worker.write_behind.mapping import Mapping
+
+KIND: Final = "write-behind"
+
+
+def new_term() -> str:
+    return secrets.token_hex(8)
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """`Job.settings`.
+
+    Attributes:
+        prefix: in hex.
+        consumer_id: with `incarnation`, names the queue that has every change since the term began.
+        copy: what happens to keys that are only copied. "careful": those with a time to live may be fills of
+            `Cached`, so they replace no row.
+        term: new when the job is created, and whenever an operator has said which side is right.
+    """
+
+    mapping: Mapping
+    prefix: str
+    consumer_id: int
+    incarnation: int
+    copy: Literal["none", "careful", "overwrite"] = "none"
+    creates_table: bool = False
+    term: str = msgspec.field(default_factory=new_term)
+
+
+class State(msgspec.Struct, kw_only=True):
+    """`Run.state`, of one term.
+
+    Attributes:
+        position: the database has reached it. Saved before its changes are confirmed.
+        copied: about how many keys the copy has passed.
+    """
+
+    term: str = ""
+    position: int = 0
+    copied: int = 0
+    is_copying: bool = False

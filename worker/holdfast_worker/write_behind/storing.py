@@ -1,0 +1,107 @@
+"""Stores changes in a table, and finds the rows that the database refuses. No call blocks the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
+from holdfast._shared.threads import in_new_thread
+from holdfast.changes import Change
+
+from holdfast_worker.write_behind.cells import Misfit
+from holdfast_worker.write_behind.dialect import Refusal, Unusable
+from holdfast_worker.write_behind.table import Rejected, Row, Table
+
+T = TypeVar("T")
+
+SILENCE_S: Final = 30.0
+"""For one transaction. The database's own limits are shorter, so this ends only calls that get no answer."""
+ENDING_S: Final = 6.0
+"""How long a call that was interrupted is waited for."""
+PARTS: Final = 8
+"""A transaction that fails because of a row is repeated in so many parts."""
+ORDER_PAUSES_S: Final = (0.0, 0.1)
+"""Before further tries of rows that may need another row first, which another job may be storing."""
+
+
+class Storing:
+    """One caller at a time. Methods raise Unusable. copy: see `Settings`."""
+
+    def __init__(self, table: Table, copy: str) -> None:
+        self.table, self._copy = table, copy
+        self._rows_max = 10_000
+        self._running: asyncio.Future[object] | None = None
+
+    async def store(self, changes: Sequence[Change], *, is_new: bool = True) -> dict[bytes, Refusal]:
+        """Returns the changes that are refused. All others are in the database. No key may come twice."""
+        refusals: dict[bytes, Refusal] = {}
+        rows = await self.call(partial(self._rows_of, changes, refusals))
+        await self._isolate(rows, refusals)
+        for pause_s in ORDER_PAUSES_S if is_new else ORDER_PAUSES_S[:1]:
+            rows = [row for row in reversed(rows) if row.key in refusals and refusals[row.key].may_be_order]
+            if not rows:
+                break
+            await asyncio.sleep(pause_s)
+            for row in rows:
+                del refusals[row.key]
+            await self._isolate(rows, refusals)
+        return refusals
+
+    async def _isolate(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
+        """Parts are transactions, not savepoints: so deferred constraints need no other way."""
+        size = self._rows_max
+        if len(rows) <= size:
+            try:
+                refusals |= await self.call(partial(self.table.store, rows))
+                return  # noqa: TRY300
+            except Rejected as rejected:
+                size = -(-len(rows) // PARTS)
+                if rejected.refusal is None:
+                    self._rows_max = size
+                if len(rows) == 1:
+                    if rejected.refusal is None:
+                        raise Unusable("the database cancels the statement, even for a single row") from None
+                    refusals[rows[0].key] = rejected.refusal
+                    return
+        for at in range(0, len(rows), size):
+            await self._isolate(rows[at : at + size], refusals)
+
+    def _rows_of(self, changes: Sequence[Change], refusals: dict[bytes, Refusal]) -> list[Row]:
+        """Removals come first: they may free a unique value."""
+        removals, rows, made = [], [], self.table.rows
+        for change in changes:
+            key, value = change.key, change.value
+            try:
+                if value is None:
+                    removals.append(Row(key, "remove", (made.key_cell(key),)))
+                elif value.startswith(RESERVED):
+                    if not (change.is_copied or value in (LOADING, ABSENT)):
+                        refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
+                elif not change.is_copied or self._copy != "none":
+                    may_be_fill = change.is_copied and change.ttl_ms and self._copy == "careful"
+                    rows.append(Row(key, "add" if may_be_fill else "write", made.cells(key, value)))
+            except Misfit as misfit:
+                if value is not None:  # a key that no row can have needs no removal
+                    refusals[key] = Refusal(str(misfit))
+        return removals + rows
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Runs a method of the table in a thread."""
+        self._running = running = asyncio.ensure_future(in_new_thread(function))
+        if not (await asyncio.wait([running], timeout=SILENCE_S))[0]:
+            raise Unusable(f"the database has not answered for {SILENCE_S:g} s")
+        result: T = running.result()  # type: ignore[assignment]
+        return result
+
+    async def close(self) -> None:
+        """Ends a call that still runs, and then the connection."""
+        running = self._running
+        if running is None:
+            return
+        if not running.done():
+            self.table.interrupt()
+        running.add_done_callback(lambda _: (running.cancelled() or running.exception(), self.table.close()))
+        await asyncio.wait([running], timeout=ENDING_S)

@@ -1,0 +1,215 @@
+"""A job's table and its position row, over one connection. Every method blocks.
+
+Invariants:
+- Rows change only in a transaction that also advances the position row, from the value that this object has
+  claimed or written. So a claim fences all earlier ones, also a commit whose answer was lost.
+- Rows are converted for the columns that the table has in that transaction.
+- After Unusable the object is not used again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple, get_args
+
+import sqlalchemy as sql
+
+from holdfast_worker.write_behind import layout
+from holdfast_worker.write_behind.dialect import Dialect, Refusal, Unusable, Verb
+from holdfast_worker.write_behind.mapping import Mapping
+from holdfast_worker.write_behind.postgresql import Postgresql
+from holdfast_worker.write_behind.rows import Rows
+from holdfast_worker.write_behind.sqlite import Sqlite
+
+POSITIONS: Final = "holdfast_positions"
+
+
+class Position(NamedTuple):
+    """A row of POSITIONS, which has one for each table.
+
+    Attributes:
+        job: the one that writes the table, as NAMESPACE/NAME.
+        term: see `Settings`.
+        writer: random for each claim.
+        position: counts the transactions.
+    """
+
+    job: str
+    term: str
+    writer: str
+    position: int
+
+
+class Row(NamedTuple):
+    """A change as the table gets it. cells: the key's first; a removal has no others."""
+
+    key: bytes
+    verb: Verb
+    cells: Sequence[Any]
+
+
+class Rejected(Exception):
+    """The transaction was rolled back because of a row. Without a refusal: because it took too long."""
+
+    def __init__(self, refusal: Refusal | None) -> None:
+        self.refusal = refusal
+
+
+class Table:
+    """See the module docstring. The constructor does not connect. All methods raise Unusable."""
+
+    def __init__(self, url: str, mapping: Mapping, prefix: bytes, *, creates: bool) -> None:
+        self._mapping, self._prefix, self._creates = mapping, prefix, creates
+        self._dialect = _dialect_of(url, mapping, creates)
+        self._connection: sql.Connection | None = None
+
+    def open(self) -> Position | None:
+        """Connects, and checks the table. Returns its position row."""
+        with self._naming_the_cause("cannot connect to the database"):
+            self._connection = self._dialect.engine.connect()
+            self._driver = self._connection.connection.driver_connection
+        with self._naming_the_cause(), self._transaction() as connection:
+            self._check(connection)
+            self._positions = positions = _positions_in(self._dialect.schema)
+            with self._naming_the_cause(f"cannot use the table {POSITIONS}, where jobs keep their positions"):
+                positions.create(connection, checkfirst=True)
+                self._is_ours = positions.c.table_name == self._dialect.table
+                query = sql.select(*(positions.c[name] for name in Position._fields)).where(self._is_ours)
+                found = connection.execute(query).first()
+        return None if found is None else Position(*found)
+
+    def _check(self, connection: sql.Connection) -> None:
+        dialect, mapping = self._dialect, self._mapping
+        if not dialect.find(connection):
+            if not self._creates:
+                raise Unusable(f"the database has no table {mapping.label}: create it, or use --create-table")
+            connection.exec_driver_sql(layout.definition(mapping, dialect))
+            if not dialect.find(connection):
+                raise Unusable(f"the database has changed the name {mapping.label}: choose a shorter one")
+        self._version = dialect.version(connection)
+        key, targets = layout.match(mapping, dialect.columns(connection))
+        self.rows = Rows(mapping, self._prefix, key, targets)
+        self._key_column = f"column {key.name} ({key.type})"
+        try:
+            dialect.prepare(connection, key, [column for _, column in targets])
+        except sql.exc.DBAPIError as problem:
+            if "ON CONFLICT" not in dialect.cause(problem.orig):
+                raise
+            flaw = "has no unique index of its own that is neither partial nor deferrable"
+            raise Unusable(f"column {key.name} of table {mapping.label} {flaw}: add one") from None
+
+    def claim(self, seen: Position | None, job: str, term: str) -> None:
+        """Becomes the only writer. Take changes only after it. seen: what `open` has returned."""
+        positions, self._writer = self._positions, secrets.token_hex(8)
+        owner = {"job": job, "term": term, "writer": self._writer}
+        with self._naming_the_cause(), self._transaction() as connection:
+            self._dialect.displace_others(connection)
+            if seen is None:
+                connection.execute(sql.insert(positions), owner | {"table_name": self._dialect.table})
+            else:
+                update = sql.update(positions).where(self._is_ours, positions.c.term == seen.term)
+                if not connection.execute(update, owner).rowcount:
+                    raise Unusable(f"another job has just begun to write table {self._mapping.label}")
+            self.position: int = connection.scalar(sql.select(positions.c.position).where(self._is_ours))
+        is_unchanged = positions.c.writer == self._writer, positions.c.position == sql.bindparam("before")
+        self._advance = sql.update(positions).where(self._is_ours, *is_unchanged)
+
+    def store(self, rows: Sequence[Row]) -> dict[bytes, Refusal]:
+        """One transaction. Returns the rows that it has left out. Raises Rejected.
+
+        Without rows it proves that this is still the writer, and that the table is as it was.
+        """
+        dialect, skipped = self._dialect, {}
+        step = {"before": self.position, "position": self.position + bool(rows)}
+        with self._naming_the_cause(blames_rows=bool(rows)), self._transaction() as connection:
+            if not connection.execute(self._advance, step).rowcount:
+                raise Unusable("the position row has changed: by another worker, or by a restore")
+            if dialect.version(connection) != self._version:
+                raise Unusable(f"table {self._mapping.label} has changed")
+            for verb in get_args(Verb):
+                group = [row for row in rows if row.verb == verb]
+                if group and dialect.apply(connection, verb, [row.cells for row in group]) != len(group):
+                    skipped |= self._explain(connection, group)
+        dialect.check_commit()
+        self.position = step["position"]
+        return skipped
+
+    def _explain(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, Refusal]:
+        """Finds the rows that a statement has skipped, though it should not have."""
+        refusals = {}
+        spellings = self._dialect.spellings(connection, [row.cells[0] for row in rows])
+        for row, (spelled, stored) in zip(rows, spellings, strict=True):
+            key = row.cells[0]
+            if stored is not None and stored != key:
+                reason = f"{self._key_column} takes the key for {stored!r}, which has a row of its own"
+            elif (stored is None) == (row.verb == "remove"):
+                continue
+            elif spelled != key:
+                reason = f"{self._key_column} would store the key as {spelled!r}"
+            else:
+                reason = "a trigger, rule or policy of the table has skipped the row"
+            refusals[row.key] = Refusal(reason)
+        return refusals
+
+    def interrupt(self) -> None:
+        """Ends the call that another thread is in, if it can."""
+        with contextlib.suppress(Exception):  # it may not be connected yet, or no longer
+            self._dialect.interrupt(self._driver)
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.invalidate()  # sends no rollback, which could block
+            self._connection.close()
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[sql.Connection]:
+        assert self._connection is not None, "`open` comes first"
+        try:
+            with self._connection.begin():
+                self._dialect.begin(self._connection)
+                yield self._connection
+        except sql.exc.IntegrityError:
+            self._driver.rollback()  # SQLite keeps the transaction open if a deferred constraint fails
+            raise
+
+    @contextlib.contextmanager
+    def _naming_the_cause(self, what: str = "", *, blames_rows: bool = False) -> Iterator[None]:
+        try:
+            yield
+        except sql.exc.DBAPIError as problem:
+            dialect = self._dialect
+            if blames_rows and ((refusal := dialect.refusal(problem.orig)) or dialect.is_late(problem.orig)):
+                raise Rejected(refusal) from None
+            what = what or f"cannot write table {self._mapping.label}"
+            raise Unusable(f"{what}: {dialect.cause(problem.orig)}") from None
+
+
+def _positions_in(schema: str) -> sql.Table:
+    return sql.Table(
+        POSITIONS,
+        sql.MetaData(),
+        sql.Column("table_name", sql.Text, primary_key=True),
+        *(sql.Column(name, sql.Text, nullable=False) for name in ("job", "term", "writer")),
+        sql.Column("position", sql.BigInteger, nullable=False, default=0),
+        schema=schema or None,
+    )
+
+
+def _dialect_of(text: str, mapping: Mapping, creates: bool) -> Dialect:
+    forms = "postgresql://USER@HOST/NAME or sqlite:///FILE"
+    try:
+        url = sql.make_url(text)
+    except (sql.exc.ArgumentError, ValueError):  # its message may show the password
+        raise Unusable(f"the destination is no URL such as {forms}") from None
+    if "@" in (url.host or ""):  # the driver would show the rest of the password as an unknown host
+        raise Unusable("the destination's URL has an @ in its password: write it as %40")
+    if (backend := url.get_backend_name()) == "sqlite":
+        return Sqlite(url, mapping.schema, mapping.table, creates=creates)
+    if backend not in ("postgresql", "postgres"):
+        raise Unusable(f"write-behind does not support {backend}; use {forms}")
+    try:
+        return Postgresql(url, mapping.schema, mapping.table)
+    except ImportError:
+        raise Unusable("the worker has no driver for PostgreSQL: pip install 'psycopg[binary]'") from None
