@@ -41,6 +41,7 @@ from holdfast_cli.recovery import command as recover
 from holdfast_cli.server import dev, serve, wal
 from holdfast_cli.shell import command as shell
 from holdfast_cli.warm import command as warm
+from holdfast_cli.write_behind import command as write_behind
 
 EXAMPLES = """
 # Start a cluster of three nodes on this machine, with its data in ./.holdfast
@@ -91,6 +92,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "wal": (wal, "Reads the write-ahead log (WAL) of a node."),
     "warm": (warm, "Adds missing keys from a database, a file or a cluster."),
     "watch": (watch, "Prints changes to keys as they happen."),
+    "write-behind": (write_behind, "Stores keys in a database table, in the background."),
 }
 
 

@@ -102,6 +102,7 @@ STOPS_AT = {
     "msgspec": (
         "holdfast_worker.*",
         "holdfast_cli.jobs.*",
+        "holdfast_cli.write_behind.jobs",
         "holdfast.patterns._values.typed",
         "holdfast.patterns._values.tagged",
     ),

@@ -10,8 +10,8 @@ import sqlalchemy as sql
 
 from holdfast_worker.write_behind.cells import Column
 
-Verb = Literal["remove", "write", "add"]
-"""What happens to a row. `add` leaves a row that exists as it is."""
+Verb = Literal["remove", "write", "add", "find"]
+"""What happens to a row. `add` leaves a row that exists as it is, and `find` only expects one."""
 
 
 class Unusable(Exception):

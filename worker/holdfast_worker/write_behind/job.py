@@ -92,7 +92,9 @@ class WriteBehind:
         self._report()
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._changes.follow(self._consumer, self._hand_in, on_round=self._on_round))
+                tasks.create_task(
+                    self._changes.follow(self._consumer, self._hand_in, on_round=self._on_round)
+                )
                 tasks.create_task(self._store_pages())
                 tasks.create_task(self._retry_refused())
                 tasks.create_task(self._report_figures())
@@ -120,7 +122,9 @@ class WriteBehind:
         elif seen.term != self._settings.term:
             why = f"table {table} was taken over by job {seen.job} of another cluster, or was restored"
         elif seen.position < reached:
-            why = f"the database has lost transactions: it is at position {seen.position}, and was at {reached}"
+            why = (
+                f"the database has lost transactions: it is at position {seen.position}, and was at {reached}"
+            )
         else:
             return
         raise _undecided(self._run, why)
@@ -218,7 +222,9 @@ class WriteBehind:
                 for backlog in (c.backlog for c in await self._changes.list() if c.id == self._consumer.id):
                     self._report(lag_s=backlog.oldest_ms / 1000, set_aside=backlog.refused)
                     if self._state.is_copying:
-                        self._report(done=self._state.copied, total=self._state.copied + backlog.uncopied_keys)
+                        self._report(
+                            done=self._state.copied, total=self._state.copied + backlog.uncopied_keys
+                        )
             await asyncio.sleep(REPORT_S if self._state.is_copying else 2 * REPORT_S)
 
     def _report(self, **figures: object) -> None:

@@ -15,9 +15,7 @@ TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "by
 
 _NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
 _PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
-_SOURCE: Final = re.compile(
-    rf"\s*(?P<column>{_NAME})(?::(?P<type>\w+))?(?:=(?P<path>{_PATH}))?(?:,(?=.)|\Z)"
-)
+_SOURCE: Final = re.compile(rf"\s*(?P<column>{_NAME})(?::(?P<type>\w+))?(?:=(?P<path>{_PATH}))?(?:,(?=.)|\Z)")
 _QUOTING: Final = 'put a name with . , : or = in double quotes, as in SQL: "a.b"'
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
@@ -12,7 +13,7 @@ from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
 from holdfast_worker.write_behind.cells import Misfit
-from holdfast_worker.write_behind.dialect import Refusal, Unusable
+from holdfast_worker.write_behind.dialect import Refusal, Unusable, Verb
 from holdfast_worker.write_behind.table import Rejected, Row, Table
 
 T = TypeVar("T")
@@ -48,7 +49,22 @@ class Storing:
             for row in rows:
                 del refusals[row.key]
             await self._isolate(rows, refusals)
+        if fills := [each.key for each in changes if each.key in refusals and self._may_be_fill(each)]:
+            for key in await self._with_rows(fills):
+                del refusals[key]
         return refusals
+
+    def _may_be_fill(self, change: Change) -> bool:
+        return change.is_copied and change.ttl_ms > 0 and self._copy == "careful"
+
+    async def _with_rows(self, keys: Sequence[bytes]) -> list[bytes]:
+        rows = []
+        for key in keys:
+            with contextlib.suppress(Misfit):
+                rows.append(Row(key, "find", (self.table.rows.key_cell(key),)))
+        missing: dict[bytes, Refusal] = {}
+        await self._isolate(rows, missing)
+        return [row.key for row in rows if row.key not in missing]
 
     async def _isolate(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
         """Parts are transactions, not savepoints: so deferred constraints need no other way."""
@@ -81,8 +97,8 @@ class Storing:
                     if not (change.is_copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
                 elif not change.is_copied or self._copy != "none":
-                    may_be_fill = change.is_copied and change.ttl_ms and self._copy == "careful"
-                    rows.append(Row(key, "add" if may_be_fill else "write", made.cells(key, value)))
+                    verb: Verb = "add" if self._may_be_fill(change) else "write"
+                    rows.append(Row(key, verb, made.cells(key, value)))
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))

@@ -130,7 +130,8 @@ class Table:
                 raise Unusable(f"table {self._mapping.label} has changed")
             for verb in get_args(Verb):
                 group = [row for row in rows if row.verb == verb]
-                if group and dialect.apply(connection, verb, [row.cells for row in group]) != len(group):
+                cells = [row.cells for row in group]
+                if group and (verb == "find" or dialect.apply(connection, verb, cells) != len(group)):
                     skipped |= self._explain(connection, group)
         dialect.check_commit()
         self.position = step["position"]

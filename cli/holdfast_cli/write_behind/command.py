@@ -1,0 +1,182 @@
+"""The verbs and options of `holdfast write-behind`, and what they print."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    Options,
+    cluster_options,
+    namespace_option,
+    note,
+    noun,
+    run,
+    verb,
+)
+from holdfast_cli.jobs.options import destination_option
+from holdfast_cli.output import bytes_field, bytes_text, count_text, parse_bytes, print_json, print_table
+from holdfast_cli.parameters import BYTES
+from holdfast_cli.write_behind import jobs, refusals
+
+EXAMPLES = """
+# Store the keys at user/ in the table users, and see what the database has refused
+$ holdfast write-behind create users --prefix user/ --table users --column name,email
+$ holdfast write-behind refused users
+"""
+CREATE_EXAMPLES = """
+# Keys and values in a new table, beginning with the keys that exist
+$ holdfast write-behind create notes --prefix note/ --table notes --create-table --copy
+
+# Fields of JSON values in the columns of a table; the key user/7 has the row with the primary key 7
+$ holdfast write-behind create users --prefix user/ --table shop.users --column name,city=address.city
+
+# Device documents
+$ holdfast write-behind create fleet -n fleet --devices --table devices --column desired,fw=reported.firmware
+"""
+RESOLVE_EXAMPLES = """
+# The cluster was restored from a backup, and the database has the later writes
+$ holdfast write-behind resolve users --trust database --confirm users
+
+# The database was restored, and the keys have the later writes
+$ holdfast write-behind resolve users --trust cache
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "write-behind", "Stores keys in a database table, in the background.", EXAMPLES)
+    verb(group, "create", CREATE_EXAMPLES)(create)
+    verb(group, "refused", "# Keys and reasons\n$ holdfast write-behind refused users")(refused)
+    verb(group, "retry", "# After a column was widened\n$ holdfast write-behind retry users")(retry)
+    verb(group, "discard", "# Give up one write\n$ holdfast write-behind discard users user/7")(discard)
+    verb(group, "resolve", RESOLVE_EXAMPLES)(resolve)
+
+
+@click.argument("name")
+@destination_option
+@click.option("--table", metavar="[SCHEMA.]TABLE", required=True, help="A table has at most one job.")
+@click.option("--prefix", default="", help="Store the keys that begin with this. Default: all.")
+@click.option("--key", metavar="COLUMN", help="It gets the key without the prefix. Default: the primary key.")
+@click.option("--keep-prefix", is_flag=True, help="The key's column gets the prefix too.")
+@click.option("--value", metavar="COLUMN", help="It gets the whole value. Default without --column: value.")
+@click.option(
+    "--column", "columns", metavar="COLUMN[=FIELD],...", multiple=True,
+    help="Each gets a field of a JSON value, or NULL if that is missing. May be repeated.",
+)  # fmt: skip
+@click.option("--devices", is_flag=True, help="Store documents. Default columns: desired, reported, labels.")
+@click.option("--round", "rounds", is_flag=True, help="Round numbers and times that have too many digits.")
+@click.option("--create-table", is_flag=True, help="If it is missing. Columns are text, or COLUMN:TYPE.")
+@click.option("--copy", is_flag=True, help="Also store the keys that exist.")
+@click.option("--queue-size", type=BYTES, help="In each shard; then writes are refused. Default: 64MiB.")
+@click.option("--no-wait", is_flag=True, help="Do not wait for the check and the copy.")
+@cluster_options
+@namespace_option
+def create(options: Options, **asked: Any) -> None:
+    """Connects a prefix to a table of PostgreSQL or SQLite.
+
+    From now on a worker stores each write in the table. Only `del --remove` deletes a row; expiry, eviction
+    and other deletes do not. If the worker finds that it cannot write the table, no job is left behind.
+
+    Put a name with . , : or = in double quotes. TYPE is text, integer, number, boolean, json, timestamp or
+    bytes. With --copy, a key that has a time to live replaces no row, as it may be a cached copy of it.
+    """
+    request = jobs.Request(**asked)
+    continues = f"if job {request.name} exists, it goes on: see `holdfast job show {request.name}`"
+    _show(options, run(jobs.create(options, request), continues=continues))
+
+
+@click.argument("name")
+@click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="List so many.")
+@cluster_options
+def refused(options: Options, name: str, limit: int) -> None:
+    """Lists the writes that the database has refused, with the reasons.
+
+    They are kept until they are stored, replaced by a later write, or discarded. -o json has their values.
+    """
+    found = run(refusals.listed(options, name, limit + 1))
+    if options.is_json:
+        print_json([
+            bytes_field("key", each.key) | bytes_field("value", each.value) | {"reason": each.refusal}
+            for each in found[:limit]
+        ])  # fmt: skip
+    elif found:
+        rows = [
+            (bytes_text(each.key), "remove" if each.value is None else "write", _one_line(each.refusal))
+            for each in found[:limit]
+        ]
+        print_table(("KEY", "CHANGE", "REASON"), rows)
+    else:
+        note("no write is refused")
+    if len(found) > limit:
+        note(f"there are more than {limit}: raise --limit")
+
+
+@click.argument("name")
+@cluster_options
+def retry(options: Options, name: str) -> None:
+    """Tries the refused writes again now. The job also does that by itself, about once a minute.
+
+    Exit code 1: some are refused again.
+    """
+    counts = run(refusals.retry(options, name), continues="the job tries them all the same")
+    if options.is_json:
+        print_json(counts)
+    else:
+        click.echo(f"{counts['stored']} stored, {counts['refused']} still refused")
+    if counts["refused"]:
+        click.get_current_context().exit(EXIT_ERROR)
+
+
+@click.argument("name")
+@click.argument("keys", nargs=-1)
+@click.option("--all", "everything", is_flag=True, help="All refused writes.")
+@cluster_options
+def discard(options: Options, name: str, keys: tuple[str, ...], everything: bool) -> None:
+    """Gives up refused writes: they never reach the table.
+
+    The keys keep their values, so they differ from their rows until they are written or deleted. Exit code 1:
+    a key has no refused write.
+    """
+    if bool(keys) == everything:
+        raise click.UsageError("give keys, or --all")
+    wanted = set(map(parse_bytes, keys))
+    count = run(refusals.discard(options, name, None if everything else wanted), writes=True)
+    if options.is_json:
+        print_json({"discarded": count})
+    else:
+        click.echo(f"discarded {count_text(count, 'write')}")
+    if wanted:
+        note(f"no write is refused for: {', '.join(map(bytes_text, sorted(wanted)))}")
+        click.get_current_context().exit(EXIT_ERROR)
+
+
+@click.argument("name")
+@click.option("--trust", type=click.Choice(["cache", "database", "both"]), required=True, help="See above.")
+@click.option("--confirm", metavar="NAME", help="With --trust database: the job's name.")
+@click.option("--no-wait", is_flag=True, help="Do not wait for the check and the copy.")
+@cluster_options
+def resolve(options: Options, name: str, trust: str, confirm: str | None, no_wait: bool) -> None:
+    """Says which side is right after a restore or a recovery, and lets the job go on.
+
+    \b
+    cache     Every key is stored again, over its row. Rows without a key stay.
+    database  The keys of the prefix and their queued writes are deleted.
+    both      Nothing is copied or deleted. Queued writes are stored.
+    """  # noqa: D301 - click's mark for lines that stay as they are
+    work = jobs.resolve(options, name, trust, confirm, waits=not no_wait)
+    _show(options, run(work, continues="run the command again"))
+
+
+def _show(options: Options, outcome: jobs.Outcome) -> None:
+    if options.is_json:
+        print_json(outcome.fields)
+    else:
+        click.echo(outcome.text)
+
+
+def _one_line(reason: str) -> str:
+    """A reason quotes keys and values, which must not steer the terminal."""
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in reason)

@@ -1,0 +1,192 @@
+"""Creates a write-behind job or begins a new term of it, and follows it until it works."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import click
+import msgspec
+from holdfast.changes import Consumer
+from holdfast_worker import store
+from holdfast_worker.records import Job
+from holdfast_worker.store import Entry, Jobs
+from holdfast_worker.write_behind import mapping
+from holdfast_worker.write_behind.settings import KIND, Settings, new_term
+from rich.console import Console
+from rich.progress import MofNCompleteColumn, Progress
+
+from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
+from holdfast_cli.confirmation import is_interactive
+from holdfast_cli.data.client import open_client
+from holdfast_cli.jobs import common
+from holdfast_cli.output import bytes_text, count_text, parse_bytes
+
+CONSUMER_NAME_MAX: Final = 64
+LINE_EVERY_S: Final = 10.0
+"""Between the reports of a copy, without a terminal."""
+
+
+@dataclass(frozen=True)
+class Request:
+    """The options of `create`."""
+
+    name: str
+    namespace: str
+    destination: str
+    table: str
+    prefix: str
+    key: str | None
+    keep_prefix: bool
+    value: str | None
+    columns: tuple[str, ...]
+    devices: bool
+    rounds: bool
+    create_table: bool
+    copy: bool
+    queue_size: int | None
+    no_wait: bool
+
+
+class Outcome(NamedTuple):
+    """What a command prints, as JSON or as a line."""
+
+    fields: dict[str, Any]
+    text: str
+
+
+async def create(options: Options, request: Request) -> Outcome:
+    """Raises click.ClickException, HoldfastError."""
+    wanted, prefix = _mapping_of(request), parse_bytes(request.prefix)
+    destination = common.destination_name(options, request.destination, "database")
+    job = Job(namespace=request.namespace, name=request.name, kind=KIND, destination=destination)
+    store.check(job)
+    name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
+    options.note_cluster()
+    async with open_client(options, job.namespace) as client:
+        jobs = Jobs(client)
+        if await jobs.get(job.namespace, job.name):
+            advice = f"choose another name, or run `holdfast job delete {job.path}`"
+            raise CommandError(f"job {job.path} already exists: {advice}", EXIT_REFUSED)
+        consumer = await client.changes.create(
+            name, prefix=prefix, stores=True, copies=request.copy, bytes_max=request.queue_size
+        )
+        settings = Settings(
+            mapping=wanted, prefix=prefix.hex(), consumer_id=consumer.id, incarnation=consumer.incarnation,
+            copy="careful" if request.copy else "none", creates_table=request.create_table,
+        )  # fmt: skip
+        entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
+        if not request.no_wait:
+            entry = await common.started(jobs, entry.job)
+            if entry.phase in {"retrying", "stopped"} and not await jobs.state(job):
+                await jobs.delete(job)
+                await client.changes.drop(name, discard=True)
+                raise CommandError("no job was created. With --no-wait it is, and waits until this is solved")
+        return await _outcome(jobs, entry, waits=not request.no_wait)
+
+
+def _mapping_of(request: Request) -> mapping.Mapping:
+    try:
+        schema, table = mapping.table_of(request.table)
+        key = None if request.key is None else mapping.column_of(request.key)
+        whole = () if request.value is None else (mapping.column_of(request.value),)
+        fields = mapping.fields_of(request.columns)
+    except ValueError as problem:
+        raise click.UsageError(str(problem)) from None
+    for field in fields if request.devices else ():
+        if field.path[0] not in mapping.DEVICE_FIELDS:
+            known = ", ".join(mapping.DEVICE_FIELDS)
+            example = f"{field.column}=reported.{field.path[0]}"
+            raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
+    sources = whole + fields
+    return mapping.Mapping(table, schema, key, sources, request.keep_prefix, request.devices, request.rounds)
+
+
+async def resolve(options: Options, name: str, trust: str, confirm: str | None, *, waits: bool) -> Outcome:
+    """Raises click.ClickException, HoldfastError."""
+    job = await find(options, name)
+    settings = msgspec.convert(job.settings, Settings)
+    prefix = bytes.fromhex(settings.prefix)
+    async with open_client(options, job.namespace) as client:
+        jobs, changes = Jobs(client), client.changes
+        old = next((each for each in await changes.list() if each.name == job.consumer), None)
+        if trust == "database":
+            _confirm_deletion(job, settings, old, confirm)
+            await changes.drop(job.consumer, discard=True)
+        consumer = await changes.create(
+            job.consumer, prefix=prefix, stores=True, bytes_max=old and old.bytes_max,
+            copies=bool(old and old.copies and trust != "database"),
+        )  # fmt: skip
+        if trust == "database":
+            note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
+        settings = msgspec.structs.replace(
+            settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
+            copy="overwrite" if trust == "cache" else "none",
+        )  # fmt: skip
+        entry = await jobs.change(job, settings=_plain(settings), paused=False)
+        if waits and (entry := await common.started(jobs, job)).phase in {"retrying", "stopped"}:
+            raise CommandError(f"the decision is saved, but job {job.path} does not work yet")
+        return await _outcome(jobs, entry, waits=waits)
+
+
+def _confirm_deletion(job: Job, settings: Settings, consumer: Consumer | None, confirm: str | None) -> None:
+    if settings.mapping.devices:
+        raise click.UsageError("documents cannot be loaded from their rows: use --trust cache or both")
+    queued = count_text(consumer.backlog.keys + consumer.backlog.refused if consumer else 0, "write")
+    what = f"all keys at {bytes_text(bytes.fromhex(settings.prefix))!r} of {job.namespace}, and {queued}"
+    what += " that the database does not have"
+    if confirm is None and is_interactive():
+        confirm = click.prompt(f"This deletes {what}. Type {job.name} to confirm", err=True)
+    if confirm not in (job.name, job.path):
+        raise click.UsageError(f"this deletes {what}: confirm it with --confirm {job.name}")
+
+
+async def find(options: Options, name: str) -> Job:
+    """Raises CommandError."""
+    async with open_client(options, options.namespace) as client:
+        return (await common.find(Jobs(client), name, kind=KIND)).job
+
+
+def _plain(settings: Settings) -> dict[str, Any]:
+    return msgspec.json.decode(msgspec.json.encode(settings), type=dict)
+
+
+async def _outcome(jobs: Jobs, entry: Entry, *, waits: bool) -> Outcome:
+    settings = msgspec.convert(entry.job.settings, Settings)
+    if waits and settings.copy != "none" and entry.phase != "waiting":
+        entry = await _copied(jobs, entry.job)
+    keys = f"the keys at {bytes_text(bytes.fromhex(settings.prefix))}" if settings.prefix else "all keys"
+    stores = "stores" if entry.phase == "running" else "will store"
+    text = f"job {entry.job.path} {stores} {keys} in table {settings.mapping.label}"
+    return Outcome(common.fields_of(entry, await common.problem_of(jobs, entry)), text)
+
+
+async def _copied(jobs: Jobs, job: Job) -> Entry:
+    """Shows the progress of the copy until it ends. Raises CommandError if the job ends before."""
+    columns = (*Progress.get_default_columns(), MofNCompleteColumn())
+    is_terminal, said = sys.stderr.isatty(), ""
+    with Progress(*columns, console=Console(stderr=True), transient=True, disable=not is_terminal) as bar:
+        task = bar.add_task("copying", total=None)
+        while entry := await jobs.wait(job, _has_ended, 0.3 if is_terminal else LINE_EVERY_S):
+            if _has_ended(entry):
+                break
+            if entry.status and (progress := entry.status.progress).total is not None:
+                bar.update(task, completed=progress.done, total=progress.total)
+                if not is_terminal:
+                    note(f"copied {progress.done} of about {progress.total} keys")
+            if (problem := await common.problem_of(jobs, entry)) not in ("", said):
+                note(f"the copy waits: {problem}")
+            said = problem
+    if entry is None or entry.phase != "running":
+        why = f"is {entry.phase}: {await common.problem_of(jobs, entry)}" if entry else "was deleted"
+        raise CommandError(f"the copy has not ended, as job {job.path} {why}".removesuffix(": "))
+    copied = count_text((await jobs.state(job)).get("copied", 0), "key")
+    note(f"the copy has ended after {copied}; `holdfast write-behind refused {job.path}` lists any refusals")
+    return entry
+
+
+def _has_ended(entry: Entry) -> bool:
+    if entry.phase == "running" and entry.status:
+        return not entry.status.progress.doing.startswith("copying")
+    return entry.phase in {"stopped", "paused"}
