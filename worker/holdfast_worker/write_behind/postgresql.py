@@ -33,7 +33,8 @@ _FIND: Final = """
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass(%s)
 """
 _VERSION: Final = """
-    SELECT string_agg(concat_ws(' ', attname, atttypid, atttypmod, attnotnull, atthasdef), ',' ORDER BY attnum)
+    SELECT string_agg(concat_ws(' ', attname, atttypid, atttypmod, attnotnull, atthasdef), ','
+        ORDER BY attnum)
     FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attnum > 0
 """
 # Follows domains and arrays down to the type of the elements.
@@ -48,7 +49,7 @@ _COLUMNS: Final = """
     )
     SELECT attname, format_type(atttypid, atttypmod), nspname, typname, size, is_array,
         attnotnull AND NOT has_default,
-        EXISTS (SELECT FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p' AND attnum = ANY(conkey))
+        attnum IN (SELECT unnest(conkey) FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p')
     FROM layers JOIN pg_attribute USING (attnum) JOIN pg_type t ON t.oid = type
         JOIN pg_namespace n ON n.oid = typnamespace
     WHERE attrelid = %(table)s AND typtype <> 'd' AND typcategory <> 'A' ORDER BY attnum
@@ -154,7 +155,7 @@ class Postgresql(Dialect):
         }
         self._spellings = f"""
             SELECT {_spelled(key, cells[0])},
-                (SELECT {_spelled(key, stored)} FROM {self.name} AS stored WHERE {stored} = {cells[0]} LIMIT 1)
+                (SELECT {_spelled(key, stored)} FROM {self.name} AS stored WHERE {stored} = {cells[0]})
             FROM {_GIVEN} ORDER BY place"""  # noqa: S608
         for statement in self._statements.values():
             connection.exec_driver_sql(f"EXPLAIN {statement}", ("[]",))

@@ -1,0 +1,466 @@
+"""What real databases make of changes: rows that they refuse or would alter, outages, and other writers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+from decimal import Decimal
+
+import pytest
+import sqlalchemy as sql
+from holdfast import EventKind
+from holdfast.changes import Change
+from holdfast_worker.write_behind import storing
+from holdfast_worker.write_behind.dialect import Unusable
+from holdfast_worker.write_behind.mapping import Mapping, column_of, fields_of, table_of
+from holdfast_worker.write_behind.storing import Storing
+from holdfast_worker.write_behind.table import Table
+
+from examples.settings_service.postgres import IS_INSTALLED, Postgres
+
+both = pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
+postgresql = pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
+KEY_AND_VALUE = "CREATE TABLE t (key text PRIMARY KEY, value text)"
+
+
+class Database:
+    """An empty database, and the workers that write it."""
+
+    def __init__(self, url, runner):
+        self.url, self.run, self.workers = url, runner.run, []
+        self.is_sqlite = url.startswith("sqlite")
+        self.engine = sql.create_engine(url, isolation_level="AUTOCOMMIT", poolclass=sql.NullPool)
+
+    def __call__(self, *statements):
+        with self.engine.connect() as connection:
+            results = [connection.execute(sql.text(each.replace(":", r"\:"))) for each in statements]
+            return [tuple(row) for row in results[-1]] if results[-1].returns_rows else None
+
+    def worker(self, table="t", columns=(), *, creates=False, copy="careful", url=None, **more):
+        schema, name = table_of(table)
+        mapping = Mapping(name, schema, sources=fields_of(columns), **more)
+        found = Table(url or self.url, mapping, b"p/", creates=creates)
+        self.workers.append(worker := Storing(found, copy))
+        found.claim(self.run(worker.call(found.open)), "default/job", "term")
+        return worker
+
+    def store(self, worker, values, **fields):
+        """values: by key; None removes. Returns the reasons."""
+        changes = [
+            Change(EventKind.PUT, b"p/" + key.encode(errors="surrogateescape"), encoded(value), 1, **fields)
+            for key, value in values.items()
+        ]
+        refusals = self.run(worker.store(changes))
+        return {key[2:].decode(errors="surrogateescape"): each.reason for key, each in refusals.items()}
+
+
+def encoded(value):
+    if isinstance(value, dict):
+        return json.dumps(value).encode()
+    return value.encode() if isinstance(value, str) else value
+
+
+@pytest.fixture(scope="module")
+def server():
+    if not IS_INSTALLED:
+        pytest.skip("PostgreSQL is not installed: apt-get install postgresql")
+    with Postgres() as started:
+        yield started
+
+
+@pytest.fixture
+def database(request, tmp_path):
+    with asyncio.Runner() as runner:
+        if request.param == "sqlite":
+            made = Database(f"sqlite:///{tmp_path}/rows.db", runner)
+            made("PRAGMA journal_mode = WAL")
+        else:
+            made = Database(request.getfixturevalue("server").url, runner)
+            made("DROP SCHEMA public CASCADE", "CREATE SCHEMA public")
+        yield made
+        for worker in made.workers:
+            runner.run(worker.close())
+
+
+# ---- values ----
+
+
+@both
+def test_names_may_have_any_characters(database):
+    """Quotes, dots and the marks of parameters are parts of a name, also where the job creates the table."""
+    schema = "" if database.is_sqlite else '"a ""b%s".'
+    if schema:
+        database(f"CREATE SCHEMA {schema[:-1]}")
+    table = schema + '"it\'s.a ""t"" %(x)s :y ?"'
+    columns = ['"c,""1%":integer=a."b.c",order']
+    worker = database.worker(table, columns, creates=True, key=column_of("se lect"))
+    assert database.store(worker, {"k": {"a": {"b.c": 1}, "order": "x"}, "gone": {}}) == {}
+    assert database.store(worker, {"gone": None, "never": None}) == {}
+    assert database(f'SELECT "se lect", "c,""1%", "order" FROM {table}') == [("k", 1, "x")]
+
+
+@both
+def test_bad_rows_are_left_out_with_their_reasons(database):
+    """The others of the page are stored, and a row that is refused keeps what it had."""
+    database("CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL CHECK (n < 1000), s text)")
+    worker = database.worker(columns=["n,s"])
+    database.store(worker, {"3": {"n": -3}})
+    bad = {
+        "3": ({"n": 1000}, "constraint"),
+        "50": ({}, "null"),
+        "51": ("{", "is no json"),
+        "52": ('{"n": NaN}', "is no json"),
+        "53": ("[1]", "no json object"),
+        "54": ({"n": 1, "s": "a\0b"}, "nul"),
+        "55": (b'{"n": 1, "s": "\xff"}', "is no json"),
+        "56": ('{"n": 1, "s": "\\ud800"}', "is no json"),
+        "57": ('{"n": 1e999999999}', "out of range"),
+        "58": ('{"s": ' + "[" * 100_000, "is no json"),
+        "59": (b"\xffD\x01", "--devices"),
+        "60": (b"\0holdfast:tagged:1", "cached"),
+        "x": ({"n": 1}, 'the key "x"'),
+        "\udcff": ({"n": 1}, "utf-8"),
+    }
+    values = {str(n): {"n": n} for n in range(300)} | {key: value for key, (value, _) in bad.items()}
+    reasons = database.store(worker, values)
+    assert {key: why in reasons.get(key, "").lower() for key, (_, why) in bad.items()} == dict.fromkeys(
+        bad, 1
+    )
+    expected = {n: n for n in range(300) if str(n) not in bad} | {3: -3}
+    assert dict(database("SELECT id, n FROM t")) == expected
+
+
+def check_cells(database, cases):
+    """cases: type -> {JSON: the text that is stored, or None if it is refused}."""
+    names = {kind: f"c{at}" for at, kind in enumerate(cases)}
+    database(f"CREATE TABLE t (key text PRIMARY KEY, {', '.join(f'{names[k]} {k}' for k in cases)})")
+    worker = database.worker(columns=names.values())
+    values = {f"{kind} {given}": f'{{"{names[kind]}": {given}}}' for kind in cases for given in cases[kind]}
+    reasons = database.store(worker, values)
+    for kind, expected in cases.items():
+        rows = dict(database(f"SELECT key, CAST({names[kind]} AS text) FROM t"))
+        assert {given: rows.get(f"{kind} {given}") for given in expected} == expected, kind
+        assert all((f"{kind} {given}" in reasons) == (text is None) for given, text in expected.items())
+
+
+@postgresql
+def test_postgresql_stores_a_value_unchanged_or_not_at_all(database):
+    """It would round, cut and guess without an error."""
+    database("CREATE DOMAIN price AS numeric(6, 2)", "CREATE TYPE mood AS ENUM ('ok')", "SET TIME ZONE UTC")
+    noon = "2030-01-31T12:00:00"
+    check_cells(database, {
+        "smallint": {"5.0": "5", '"5"': "5", "5.5": None, '"05"': None, "true": None, "32768": None},
+        "price": {"1.250": "1.25", '"1.2"': "1.20", "1.255": None, '"NaN"': None, "10000": None},
+        "numeric": {"0.12345678901234567890123": "0.12345678901234567890123", "1e999999": None},
+        "real": {"0.1": "0.1", "16777217": None, "3.14159265358979": None, "1e39": None, "1e-60": None},
+        "float8": {"0.10000000000000001": "0.1", "9007199254740993": None, "1e400": None, "1e300": "1e+300"},
+        "varchar(3)": {'"äbc"': "äbc", '"abc  "': None, "12": "12"},
+        "char(3)": {'"a"': "a", '"a "': None},
+        "boolean": {"false": "false", '"yes"': None, "2": None},
+        "date": {'"2030-01-31"': "2030-01-31", f'"{noon}"': None, '"today"': None, '"01/02/03"': None},
+        "timestamp(3)": {f'"{noon}.1200Z"': "2030-01-31 12:00:00.12", f'"{noon}.1234"': None,
+                         f'"{noon}+02:00"': None},
+        "timestamptz": {f'"{noon}"': None, f'"{noon}.1234567Z"': None, "5": None},
+        "jsonb": {'{"a": 1.10000000000000000001}': '{"a": 1.10000000000000000001}', '"a"': '"a"',
+                  '["\\u0000"]': None},
+        "price[]": {"[1, null]": "{1.00,NULL}", "[1.234]": None, "1": None},
+        "text[]": {'["a\\"\\\\,", "NULL"]': '{"a\\"\\\\,","NULL"}'},
+        "mood": {'"ok"': "ok", '"bad"': None},
+        "bytea": {'"\\\\x41"': "\\x5c783431"},
+    })  # fmt: skip
+
+
+@sqlite
+def test_sqlite_stores_a_value_unchanged_or_not_at_all(database):
+    """It would take text in an integer column, and turn text into a number in a column of an unknown type."""
+    check_cells(database, {
+        "INTEGER": {"5": "5", '"x"': None, "5.5": None, "9223372036854775808": None},
+        "REAL": {"0.5": "0.5", "9007199254740993": None},
+        "DECIMAL(30, 2)": {"1.25": "1.25", "12345678901234567890.25": None},
+        "STRING": {'"abc"': "abc", '"7"': "7", '"007"': None, '"1e3"': None},
+        "JSON": {'{"a": 1}': '{"a":1}', "12345678901234567890123": None},
+        "BOOLEAN": {"true": "1", '"no"': None},
+        "TEXT": {'"007"': "007", "1.10": "1.10"},
+    })  # fmt: skip
+
+
+@postgresql
+def test_rounding_can_be_allowed(database):
+    """Clocks of many languages have nanoseconds."""
+    database("CREATE TABLE t (key text PRIMARY KEY, n numeric(6, 2), at timestamptz)")
+    worker = database.worker(columns=["n,at"], rounds=True)
+    assert database.store(worker, {"k": {"n": 0.1 + 0.2, "at": "2030-01-31T12:00:00.123456789Z"}}) == {}
+    assert database("SELECT n FROM t") == [(Decimal("0.30"),)]
+
+
+@both
+@pytest.mark.parametrize(
+    ("kind", "good", "stored", "bad"),
+    [("text", "", "", b"\xff"), ("bytes", b"\0\xff", b"\0\xff", None), ("integer", "-7", -7, "seven")],
+)
+def test_a_whole_value_suits_its_column(database, kind, good, stored, bad):
+    """An empty value is no removal, and a counter is a number."""
+    key = column_of(f"key:{'bytes' if kind == 'bytes' else 'text'}")
+    mapping = Mapping("t", key=key, sources=(column_of(f"value:{kind}"),))
+    table = Table(database.url, mapping, b"p/", creates=True)
+    database.workers.append(worker := Storing(table, "none"))
+    table.claim(database.run(worker.call(table.open)), "default/job", "term")
+    assert list(database.store(worker, {"a": good, "b": bad})) == (["b"] if bad else [])
+    assert database("SELECT value FROM t") == [(stored,)]
+
+
+# ---- keys ----
+
+UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
+
+
+@pytest.mark.parametrize(
+    ("database", "column", "key", "twin"),
+    [
+        ("postgresql", "integer", "7", "007"),
+        ("postgresql", "numeric", "1.0", "1.00"),
+        ("postgresql", "char(4)", "a", "a "),
+        ("postgresql", "varchar(2)", "ab", "ab  "),
+        ("postgresql", "citext", "Ann", "ann"),
+        ("postgresql", "uuid", UUID, UUID.upper()),
+        ("postgresql", "macaddr", "08:00:2b:01:02:03", "08-00-2B-01-02-03"),
+        ("sqlite", "INTEGER", "7", "007"),
+        ("sqlite", "TEXT COLLATE NOCASE", "Ann", "ann"),
+        ("sqlite", "TEXT COLLATE RTRIM", "a", "a "),
+        ("sqlite", "UUID", "1000", "1e3"),
+    ],
+    indirect=["database"],
+)
+def test_keys_that_a_column_folds_together_leave_each_others_rows_alone(database, column, key, twin):
+    """In one page or in two, as a write or as a removal."""
+    if column == "citext":
+        database("CREATE EXTENSION citext")
+    database(f"CREATE TABLE t (key {column} PRIMARY KEY, value text)")
+    worker = database.worker()
+    assert list(database.store(worker, {key: "own", twin: "other"})) == [twin]
+    assert "column key" in database.store(worker, {twin: "other"})[twin]
+    database.store(worker, {twin: None})
+    assert database("SELECT CAST(key AS text), value FROM t") == [(key, "own")]
+    assert database.store(worker, {key: None}) == database.store(worker, {twin: None}) == {}
+    assert database("SELECT * FROM t") == []
+
+
+@both
+def test_a_copied_key_that_may_be_a_fill_replaces_no_row(database):
+    """Nor is it refused if it has a row. The marks of `Cached` are no values."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, n int NOT NULL)", "INSERT INTO t VALUES ('a', 0), ('b', 0)"
+    )
+    worker = database.worker(columns=["n"])
+    fills = {"a": {"n": 1}, "b": {}, "c": {"n": 1}, "d": {}, "e": b"\0holdfast:absent"}
+    assert list(database.store(worker, fills, is_copied=True, ttl_ms=5)) == ["d"]
+    assert database("SELECT * FROM t ORDER BY key") == [("a", 0), ("b", 0), ("c", 1)]
+    database.store(worker, {"a": {"n": 2}}, is_copied=True)
+    database.store(worker, {"b": {"n": 2}}, ttl_ms=5)
+    assert database("SELECT * FROM t ORDER BY key") == [("a", 2), ("b", 2), ("c", 1)]
+
+
+# ---- constraints ----
+
+
+@both
+@pytest.mark.parametrize("timing", ["", "DEFERRABLE INITIALLY DEFERRED"])
+def test_a_row_is_not_refused_for_coming_before_the_one_that_it_needs(database, timing):
+    """A child before its parent, or a unique value before it is freed. An orphan is refused."""
+    database(f"CREATE TABLE t (key text PRIMARY KEY, name text UNIQUE, parent text REFERENCES t {timing})")
+    worker = database.worker(columns=["name,parent"])
+    database.store(worker, {"y": {"name": "taken"}})
+    page = {"a": {"parent": "z"}, "b": {"name": "taken"}, "c": {"parent": "?"}, "y": {}, "z": {}}
+    reasons = database.store(worker, page)
+    assert list(reasons) == ["c"]
+    assert "foreign key" in reasons["c"].lower()
+    assert list(database.store(worker, {"z": None})) == ["z"]
+    assert database("SELECT key FROM t ORDER BY key") == [("a",), ("b",), ("y",), ("z",)]
+
+
+@sqlite
+def test_clauses_and_triggers_of_sqlite_lose_no_row_silently(database):
+    """REPLACE would delete the row of another key, IGNORE skips a row, and ROLLBACK ends the transaction."""
+    trigger = "CREATE TRIGGER {0} BEFORE INSERT ON t WHEN new.key = '{0}' BEGIN SELECT RAISE({1}); END"
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE ON CONFLICT REPLACE)",
+        trigger.format("c", "IGNORE"),
+        trigger.format("d", "ROLLBACK, 'no'"),
+    )
+    reasons = database.store(database.worker(), {"a": "1", "b": "1", "c": "3", "d": "4", "e": "5"})
+    assert sorted(reasons) == ["b", "c", "d"]
+    assert database("SELECT * FROM t") == [("a", "1"), ("e", "5")]
+
+
+@postgresql
+def test_a_trigger_or_the_size_of_an_index_refuses_only_its_row(database):
+    """Their errors are not of the classes for data and constraints."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE)",
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no' USING ERRCODE = 'XY001';"
+        " END $$",
+        "CREATE TRIGGER f BEFORE INSERT ON t FOR EACH ROW WHEN (new.key = 'b') EXECUTE FUNCTION f()",
+    )
+    reasons = database.store(database.worker(), {"a": "1", "b": "2", "c": os.urandom(5000).hex()})
+    assert (sorted(reasons), database("SELECT key FROM t")) == (["b", "c"], [("a",)])
+
+
+# ---- tables and databases that take no rows ----
+
+
+@both
+@pytest.mark.parametrize(
+    ("definition", "more", "message"),
+    [
+        ("other (key text)", {}, "has no table t: create it, or use --create-table"),
+        ("t (key text, value text)", {}, "has no primary key"),
+        ("t (a text, b text, value text, PRIMARY KEY (a, b))", {}, "several columns"),
+        ("t (key text, value text)", {"key": column_of("key")}, "column key of table t has no unique index"),
+        ("t (key text PRIMARY KEY, n int)", {}, "has no column value: .* It has: key, n"),
+        ("t (key text PRIMARY KEY, n int)", {"columns": ["m"]}, "has no column m; it has: key, n"),
+        ("t (key text PRIMARY KEY, n int)", {"columns": ["key,n"]}, "gets the key"),
+        ("t (key text PRIMARY KEY, value text, n int NOT NULL)", {}, "column n of table t is NOT NULL"),
+    ],
+)
+def test_a_table_that_cannot_work_is_named_at_once(database, definition, more, message):
+    """Before any row is taken, and nothing is left in the database."""
+    database(f"CREATE TABLE {definition}")
+    with pytest.raises(Unusable, match=message):
+        database.worker(**more)
+    assert not sql.inspect(database.engine).has_table("holdfast_positions")
+
+
+@sqlite
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("mysql://u:secret@h/d", "does not support mysql"),
+        ("secret", "is no URL"),
+        ("postgresql://u:x@secret@h/d", "%40"),
+        ("sqlite://", "in memory"),
+        ("sqlite:///{}/missing.db", "finds no database at"),
+        ("postgresql://u:secret@/d?host={}", "cannot connect to the database: .*No such file"),
+    ],
+)
+def test_a_destination_that_cannot_work_is_named_without_its_password(database, tmp_path, url, message):
+    """SQLite would create a file at a mistaken path."""
+    with pytest.raises(Unusable, match=message) as raised:
+        database.worker(url=url.format(tmp_path))
+    assert "secret" not in str(raised.value).replace(str(tmp_path), "")
+
+
+@pytest.mark.parametrize(
+    ("database", "change", "message"),
+    [
+        ("postgresql", "ALTER TABLE t ALTER n TYPE numeric(5, 1)", "table t has changed"),
+        ("postgresql", "ALTER TABLE t ADD m int NOT NULL", "table t has changed"),
+        ("postgresql", "ALTER TABLE t DROP CONSTRAINT t_pkey", "no unique or exclusion constraint"),
+        ("postgresql", "DROP TABLE t", "does not exist"),
+        ("sqlite", "ALTER TABLE t RENAME n TO m", "table t has changed"),
+        ("sqlite", "DROP TABLE t", "table t has changed"),
+    ],
+    indirect=["database"],
+)
+def test_a_table_that_changes_refuses_no_row(database, change, message):
+    """Nor does it get a row that was checked for the old columns."""
+    database("CREATE TABLE t (key text PRIMARY KEY, n numeric(5, 2))")
+    worker = database.worker(columns=["n"])
+    database(change)
+    with pytest.raises(Unusable, match=message):
+        database.store(worker, {"k": {"n": 1.25}})
+
+
+@pytest.mark.parametrize(
+    ("database", "setting", "message"),
+    [
+        ("postgresql", "SET default_transaction_read_only = on", "read-only"),
+        ("sqlite", "PRAGMA query_only = ON", "readonly"),
+        ("sqlite", "PRAGMA max_page_count = 1", "full"),
+    ],
+    indirect=["database"],
+)
+def test_a_database_that_is_read_only_or_full_refuses_no_row(database, setting, message):
+    """The next claim goes on."""
+    database(KEY_AND_VALUE)
+    worker = database.worker()
+    worker.table._driver.execute(setting)
+    worker.table._driver.commit()
+    with pytest.raises(Unusable, match=message):
+        database.store(worker, {"k": "v" * 100_000})
+    assert database.store(database.worker(), {"k": "v"}) == {}
+
+
+@sqlite
+def test_a_file_that_was_deleted_takes_no_rows(database):
+    """With a write-ahead log, SQLite would go on writing to it."""
+    database(KEY_AND_VALUE)
+    worker = database.worker()
+    os.remove(database.engine.url.database)  # noqa: PTH107
+    with pytest.raises(Unusable, match="deleted or replaced"):
+        database.store(worker, {"k": "v"})
+
+
+@postgresql
+def test_a_server_that_is_silent_ends_the_call_and_its_thread(database, monkeypatch):
+    """Its kernel still answers, so no limit of TCP applies."""
+    database(KEY_AND_VALUE)
+    worker = database.worker()
+    os.kill(process := worker.table._driver.info.backend_pid, signal.SIGSTOP)
+    try:
+        worker._rows_of = lambda *_: monkeypatch.setattr(storing, "SILENCE_S", 0.2) or []
+        with pytest.raises(Unusable, match="has not answered"):
+            database.store(worker, {"k": "v"})
+        database.run(worker.close())
+        assert worker._running.done()
+    finally:
+        os.kill(process, signal.SIGCONT)
+
+
+@postgresql
+def test_a_page_that_takes_too_long_is_stored_in_parts(database):
+    """Otherwise slow triggers would make the job repeat it for ever."""
+    database(
+        KEY_AND_VALUE,
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF (SELECT count(*) FROM page) > 2"
+        " THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(9); END IF; RETURN NULL; END $$",
+        "CREATE TRIGGER f AFTER INSERT ON t REFERENCING NEW TABLE AS page EXECUTE FUNCTION f()",
+    )
+    assert database.store(database.worker(), dict.fromkeys("abcdefghij", "v")) == {}
+    assert database("SELECT count(*) FROM t") == [(10,)]
+
+
+# ---- other writers ----
+
+
+@both
+def test_a_claim_fences_the_worker_before(database):
+    """Also if the new one has stored nothing yet: it may have taken a later value."""
+    database(KEY_AND_VALUE)
+    frozen, successor = database.worker(), database.worker()
+    with pytest.raises(Unusable, match="position row has changed"):
+        database.store(frozen, {"k": "older"})
+    assert database.store(successor, {"other": "v"}) == {}
+    assert database("SELECT key FROM t") == [("other",)]
+
+
+@both
+def test_a_position_that_has_gone_back_fences_its_own_writer(database):
+    """As after a restore, or the failover to a replica that lags."""
+    database(KEY_AND_VALUE)
+    database.store(worker := database.worker(), {"k": "v"})
+    database("UPDATE holdfast_positions SET position = position - 1")
+    with pytest.raises(Unusable, match="position row has changed"):
+        database.store(worker, {})
+
+
+@postgresql
+def test_a_claim_ends_the_open_transaction_of_a_frozen_worker(database):
+    """It holds the lock on the position row."""
+    database(KEY_AND_VALUE)
+    frozen = database.worker().table
+    frozen._dialect.begin(frozen._connection)
+    frozen._connection.exec_driver_sql("UPDATE holdfast_positions SET position = position + 1")
+    assert database.store(database.worker(), {"k": "v"}) == {}
