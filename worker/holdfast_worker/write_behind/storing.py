@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
 from holdfast._shared.threads import in_new_thread
@@ -34,7 +34,7 @@ class Storing:
     def __init__(self, table: Table, copy: str) -> None:
         self.table, self._copy = table, copy
         self._rows_max = 10_000
-        self._running: asyncio.Future[object] | None = None
+        self._running: asyncio.Future[Any] | None = None
 
     async def store(self, changes: Sequence[Change], *, is_new: bool = True) -> dict[bytes, Refusal]:
         """Returns the changes that are refused. All others are in the database. No key may come twice."""
@@ -109,8 +109,7 @@ class Storing:
         self._running = running = asyncio.ensure_future(in_new_thread(function))
         if not (await asyncio.wait([running], timeout=SILENCE_S))[0]:
             raise Unusable(f"the database has not answered for {SILENCE_S:g} s")
-        result: T = running.result()  # type: ignore[assignment]
-        return result
+        return running.result()
 
     async def close(self) -> None:
         """Ends a call that still runs, and then the connection."""
@@ -119,5 +118,10 @@ class Storing:
             return
         if not running.done():
             self.table.interrupt()
-        running.add_done_callback(lambda _: (running.cancelled() or running.exception(), self.table.close()))
+        running.add_done_callback(self._disconnect)
         await asyncio.wait([running], timeout=ENDING_S)
+
+    def _disconnect(self, ended: asyncio.Future[Any]) -> None:
+        if not ended.cancelled():  # or its thread may still use the connection
+            ended.exception()  # the next claim finds out what it has done
+            self.table.close()

@@ -69,7 +69,7 @@ class Table:
         """Connects, and checks the table. Returns its position row."""
         with self._naming_the_cause("cannot connect to the database"):
             self._connection = self._dialect.engine.connect()
-            self._driver = self._connection.connection.driver_connection
+            self._driver: Any = self._connection.connection.driver_connection
         with self._naming_the_cause(), self._transaction() as connection:
             self._check(connection)
             self._positions = positions = _positions_in(self._dialect.schema)
@@ -112,7 +112,8 @@ class Table:
                 update = sql.update(positions).where(self._is_ours, positions.c.term == seen.term)
                 if not connection.execute(update, owner).rowcount:
                     raise Unusable(f"another job has just begun to write table {self._mapping.label}")
-            self.position: int = connection.scalar(sql.select(positions.c.position).where(self._is_ours))
+            query = sql.select(positions.c.position).where(self._is_ours)
+            self.position: int = connection.execute(query).scalar_one()
         is_unchanged = positions.c.writer == self._writer, positions.c.position == sql.bindparam("before")
         self._advance = sql.update(positions).where(self._is_ours, *is_unchanged)
 
@@ -121,7 +122,8 @@ class Table:
 
         Without rows it proves that this is still the writer, and that the table is as it was.
         """
-        dialect, skipped = self._dialect, {}
+        dialect = self._dialect
+        skipped: dict[bytes, Refusal] = {}
         step = {"before": self.position, "position": self.position + bool(rows)}
         with self._naming_the_cause(blames_rows=bool(rows)), self._transaction() as connection:
             if not connection.execute(self._advance, step).rowcount:
