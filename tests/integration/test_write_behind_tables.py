@@ -256,9 +256,9 @@ def test_a_copied_key_that_may_be_a_fill_replaces_no_row(database):
     )
     worker = database.worker(columns=["n"])
     fills = {"a": {"n": 1}, "b": {}, "c": {"n": 1}, "d": {}, "e": b"\0holdfast:absent"}
-    assert list(database.store(worker, fills, is_copied=True, ttl_ms=5)) == ["d"]
+    assert list(database.store(worker, fills, copied=True, ttl_ms=5)) == ["d"]
     assert database("SELECT * FROM t ORDER BY key") == [("a", 0), ("b", 0), ("c", 1)]
-    database.store(worker, {"a": {"n": 2}}, is_copied=True)
+    database.store(worker, {"a": {"n": 2}}, copied=True)
     database.store(worker, {"b": {"n": 2}}, ttl_ms=5)
     assert database("SELECT * FROM t ORDER BY key") == [("a", 2), ("b", 2), ("c", 1)]
 

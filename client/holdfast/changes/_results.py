@@ -67,7 +67,7 @@ class Change(NamedTuple):
         revision: compare only those of one key.
         ttl_ms: the time that the key had left; 0: it does not expire.
         refusal: the reason, for a change that was set aside.
-        is_copied: a copy has found the key, and no change of it is queued. So it may be a cached value.
+        copied: a copy has found the key, and no change of it is queued. So it may be a cached value.
     """
 
     kind: EventKind
@@ -76,7 +76,7 @@ class Change(NamedTuple):
     revision: int
     ttl_ms: int = 0
     refusal: str = ""
-    is_copied: bool = False
+    copied: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +138,7 @@ def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: f
             each.revision,
             each.ttl_ms,
             each.refusal,
-            each.is_copied,
+            each.copied,
         )
         for each in response.changes
     ]

@@ -55,7 +55,7 @@ class Storing:
         return refusals
 
     def _may_be_fill(self, change: Change) -> bool:
-        return change.is_copied and change.ttl_ms > 0 and self._copy == "careful"
+        return change.copied and change.ttl_ms > 0 and self._copy == "careful"
 
     async def _with_rows(self, keys: Sequence[bytes]) -> list[bytes]:
         rows = []
@@ -94,9 +94,9 @@ class Storing:
                 if value is None:
                     removals.append(Row(key, "remove", (made.key_cell(key),)))
                 elif value.startswith(RESERVED):
-                    if not (change.is_copied or value in (LOADING, ABSENT)):
+                    if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
-                elif not change.is_copied or self._copy != "none":
+                elif not change.copied or change.refusal or self._copy != "none":
                     verb: Verb = "add" if self._may_be_fill(change) else "write"
                     rows.append(Row(key, verb, made.cells(key, value)))
             except Misfit as misfit:
