@@ -236,3 +236,17 @@ def test_the_limits_of_a_namespace_do_not_hold_up_its_consumer(cluster, consume)
     eventually(lambda: consumer.cache.Get.future(get, timeout=2).exception(), "the limit")
 
     assert consumer.confirm(consumer.take()) == 1
+
+
+def test_the_copy_of_one_large_shard_is_divided_and_has_each_key_once(cluster):
+    """Its pages name a middle, so `follow` has several under way. Its round ends only after all of them."""
+    command(cluster, "namespace create large")
+    keys, pages = [f"k{n:05}".encode() for n in range(12_000)], []
+    with holdfast.connect_blocking(cluster.endpoints, namespace="large", timeout_s=60) as client:
+        client.put_many(dict.fromkeys(keys, "v"))
+        client.changes.follow(client.changes.create("c", copies=True), pages.append, once=True, limit=500)
+        assert not client.changes.take("c").is_copy
+
+    copied = [change.key for page in pages for change in page.changes]
+    assert copied != keys
+    assert sorted(copied) == keys

@@ -66,6 +66,7 @@ class ChangePage(NamedTuple):
     span: KeyRange
     revision: int
     is_copy: bool
+    middle: bytes = b""
 
 
 class TxnOutcome(NamedTuple):

@@ -178,7 +178,7 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
 
 def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
     message.places.start, message.places.end = page.span
-    message.revision, message.is_copy = page.revision, page.is_copy
+    message.revision, message.is_copy, message.middle = page.revision, page.is_copy, page.middle
     add = message.changes.add
     for kind, place, value, revision, ttl_ms, is_copied, refusal in page.changes:
         key = place if units is None else units.key_at(place)

@@ -4,6 +4,7 @@ Invariants:
 - The ranges are disjoint and cover all places. Each has one task, which hands out one page at a time. So the
   changes of a key are handled in their order.
 - A page is confirmed only after it was handled, and before its range is taken again.
+- During a copy, a round may give parts of its range to further tasks. It ends when they have.
 - Ranges only follow the shard map to share the work. Nodes serve any range, so an outdated map does no harm.
 """
 
@@ -29,8 +30,11 @@ log = logging.getLogger("holdfast.changes")
 T = TypeVar("T")
 
 PAUSE_MS_MAX: Final = 1000.0
+COPY_TASKS_MAX: Final = 8
+"""Enough to hide a long round trip. More would only take memory."""
 Handled = tuple[ChangePage, Refusals | None]
 """A page that is yet to be confirmed."""
+_Halves = list[asyncio.Task[int]]
 
 
 @dataclass
@@ -56,6 +60,7 @@ class Follower:
     def __post_init__(self) -> None:
         self._complete_ms = {EVERYWHERE: 0}
         self._tasks = asyncio.TaskGroup()
+        self._further_tasks = 0
 
     async def run(self) -> int:
         """Returns `Round.all_complete_ms`. Raises the first exception of any range."""
@@ -85,10 +90,14 @@ class Follower:
             if self.once:
                 return
 
+    @property
+    def _task_count(self) -> int:
+        return len(self._complete_ms) + self._further_tasks
+
     def _divide(self, places: KeyRange) -> list[KeyRange]:
         """Gives each shard of the range its own, as far as `parallel` allows."""
         starts = [places.start, *self.cuts(places)]
-        wanted = min(len(starts), self.parallel - len(self._complete_ms) + 1)
+        wanted = min(len(starts), max(1, self.parallel - self._task_count + 1))
         bounds = [starts[n * len(starts) // wanted] for n in range(wanted)]
         parts = [KeyRange(start, end) for start, end in pairwise([*bounds, places.end])]
         self._complete_ms |= dict.fromkeys(parts, self._complete_ms.pop(places))
@@ -97,9 +106,29 @@ class Follower:
     async def _round(self, places: KeyRange, handled: Handled | None) -> tuple[Handled | None, int]:
         """Returns the last page, which the next Take confirms, and the time up to which all was handled."""
         may_wait = not self.once and self._complete_ms[places] > 0
+        halves: _Halves = []
+        handled, complete_ms = await self._walk(places, handled, may_wait, halves)
+        while halves:
+            complete_ms = min(complete_ms, await halves.pop())
+        return handled, complete_ms
+
+    async def _half(self, places: KeyRange, halves: _Halves) -> int:
+        handled, complete_ms = await self._walk(places, None, False, halves)
+        await self._confirm(handled)
+        self._further_tasks -= 1
+        return complete_ms
+
+    async def _walk(
+        self, places: KeyRange, handled: Handled | None, may_wait: bool, halves: _Halves
+    ) -> tuple[Handled | None, int]:
+        """As `_round`, without the parts that it adds to `halves`."""
         page = await self._insist(partial(self.take, places, handled, may_wait))
         handled, complete_ms = None, page.complete_ms
         while page.next:  # the next page travels while this one is handled
+            if page.middle and self._task_count < min(self.parallel, COPY_TASKS_MAX):
+                self._further_tasks += 1
+                halves.append(self._tasks.create_task(self._half(KeyRange(page.middle, places.end), halves)))
+                places = KeyRange(places.start, page.middle)
             take = partial(self.take, KeyRange(page.next, places.end), handled, False)
             coming = self._tasks.create_task(self._insist(take))
             handled = await self._handle(page)

@@ -91,6 +91,7 @@ class ChangePage:
             handled earlier. By the shard's clock, in ms since 1970.
         receipt: what `ChangeQueues.confirm` sends. Empty: there is nothing to confirm.
         start: where the search began. Nothing was queued between it and `places`.
+        middle: in a copy, a place that about halves what the shard has left. Empty: little is left.
         asked_at: `time.monotonic()` before the page was asked for.
         message: the node's answer, which `holdfast.v1.Mirrors.Apply` takes as it is.
     """
@@ -104,6 +105,7 @@ class ChangePage:
     incarnation: int
     receipt: bytes = field(repr=False)
     start: bytes = b""
+    middle: bytes = b""
     asked_at: float = field(default=0.0, repr=False, compare=False)
     message: changes_pb2.ChangesTakeResponse | None = field(default=None, repr=False, compare=False)
 
@@ -152,6 +154,7 @@ def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: f
         response.incarnation,
         response.receipt,
         start,
+        response.middle,
         asked_at,
         response,
     )

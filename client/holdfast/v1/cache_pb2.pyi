@@ -198,9 +198,11 @@ class ChangePage(_message.Message):
     PLACES_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     IS_COPY_FIELD_NUMBER: _builtins.int
+    MIDDLE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     is_copy: _builtins.bool
     """As in ChangesTakeResponse."""
+    middle: _builtins.bytes
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
     @_builtins.property
@@ -212,10 +214,11 @@ class ChangePage(_message.Message):
         places: Global___Places | None = ...,
         revision: _builtins.int = ...,
         is_copy: _builtins.bool = ...,
+        middle: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "is_copy", b"is_copy", "places", b"places", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "is_copy", b"is_copy", "middle", b"middle", "places", b"places", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

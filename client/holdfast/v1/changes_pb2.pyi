@@ -99,6 +99,7 @@ class ChangesTakeResponse(_message.Message):
     CONSUMER_ID_FIELD_NUMBER: _builtins.int
     CONFIRMED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    MIDDLE_FIELD_NUMBER: _builtins.int
     is_copy: _builtins.bool
     receipt: _builtins.bytes
     """To be confirmed, also if there are no changes. Absent: there is nothing to confirm."""
@@ -116,6 +117,10 @@ class ChangesTakeResponse(_message.Message):
     """For the request's `receipt`, as in ChangesConfirmResponse."""
     revision: _builtins.int
     """Of the shard, when the page was taken. Of two pages that have the same place, the later one has no lower revision."""
+    middle: _builtins.bytes
+    """In a copy: a place that about halves the keys that this shard has left before `until`. Take both parts at the same
+    time to copy faster. Empty: few are left.
+    """
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.Change]:
         """Of one shard, in the order of their keys' places."""
@@ -139,10 +144,11 @@ class ChangesTakeResponse(_message.Message):
         consumer_id: _builtins.int = ...,
         confirmed: _builtins.int = ...,
         revision: _builtins.int = ...,
+        middle: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

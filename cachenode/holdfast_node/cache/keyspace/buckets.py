@@ -36,6 +36,7 @@ from holdfast_node.cache.keyspace.expiry import Deadlines
 from holdfast_node.limits import BUCKET_KEYS_MAX
 
 _JOIN_KEYS_MAX = BUCKET_KEYS_MAX // 4
+_HALVED_BUCKETS_MIN = 8
 
 
 class Buckets:
@@ -131,6 +132,12 @@ class Buckets:
                 if end and key >= end:
                     return
                 yield key, records[key]
+
+    def middle(self, start: bytes, end: bytes) -> bytes:
+        """A place inside the range with about as many buckets on each side. Empty: it has only a few."""
+        starts = self._starts
+        low, high = bisect_right(starts, start), bisect_left(starts, end) if end else len(starts)
+        return starts[(low + high) // 2] if high - low >= _HALVED_BUCKETS_MIN else b""
 
     def keys_from(self, start: bytes) -> list[bytes]:
         """The next keys at or after `start`, in order, from one bucket. Empty: there are none."""

@@ -199,7 +199,8 @@ class ChangeQueue:
         changes = [_change_of(key, record, stamp_ms) for key, record in items]
         if is_copy:
             changes = [each._replace(copied=self.records.get(each.key) is None) for each in changes]
-        return ChangePage(tuple(changes), KeyRange(span.start, following or end), revision, is_copy)
+        middle = keys.middle(following, end) if is_copy and following else b""
+        return ChangePage(tuple(changes), KeyRange(span.start, following or end), revision, is_copy, middle)
 
     def take_refused(self, span: KeyRange, limit: int, revision: int, stamp_ms: int) -> ChangePage:
         """As `take`, for the changes that are set aside."""

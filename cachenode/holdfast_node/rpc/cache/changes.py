@@ -93,6 +93,7 @@ class ChangesService:
             changes=page.changes,
             places=page.places,
             is_copy=page.is_copy,
+            middle=page.middle,
             next=b"" if page.places.end == take.places.end else page.places.end,
             incarnation=incarnation,
             complete_ms=min(times),
