@@ -22,7 +22,7 @@ import time
 from pathlib import Path
 
 import uvloop
-from holdfast_node import logs
+from holdfast._shared import logs
 from holdfast_node.__main__ import _settled
 from holdfast_node.config import load
 from holdfast_node.server import run

@@ -55,7 +55,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     gc.disable()  # imports leave little garbage, and collections would take a fifth of their time
     # Imported after the handlers are installed, because it takes a large part of a second.
-    from holdfast_node import heap_trim, host, logs
+    from holdfast._shared import logs
+
+    from holdfast_node import heap_trim, host
     from holdfast_node.config import ConfigError, load, processes
     from holdfast_node.monitoring import memory
     from holdfast_node.server import StartRefusedError

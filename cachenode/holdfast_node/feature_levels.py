@@ -35,6 +35,7 @@ FEATURES: Final = {
         "eviction policies other than clock",
         "a switch to noevict cannot be undone by a merge or by a node that has missed it",
         "queues of changes",
+        "jobs, which only the administrators of their namespace can write",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -52,6 +53,7 @@ MEMORY_REPORTS_LEVEL: Final = 4
 LIMITS_LEVEL: Final = 4
 EVICTION_LEVEL: Final = 4
 QUEUES_LEVEL: Final = 4
+JOBS_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

@@ -12,6 +12,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
@@ -34,6 +35,7 @@ from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.monitoring.differences import Differences
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.monitoring.other_cluster import OtherCluster
+from holdfast_node.monitoring.unheld_jobs import unheld_jobs
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
@@ -322,6 +324,8 @@ class NodeStats:
         for shard in self._core.routing.local_shards():
             if shard.is_leader and not self._has_ended(shard.entry.group) and shard.entry.namespace in led:
                 led[shard.entry.namespace].append(shard.state)
+        for state in led.get(JOBS_NAMESPACE, ()):
+            yield from (("job_unheld", labels, 1) for labels in unheld_jobs(state._space.buckets))
         for name, space in sorted(self._core.namespaces.items()):
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
             yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])

@@ -37,6 +37,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
 from holdfast_cli.devices import simulate
+from holdfast_cli.jobs import job, worker
 from holdfast_cli.recovery import command as recover
 from holdfast_cli.server import dev, serve, wal
 from holdfast_cli.shell import command as shell
@@ -71,6 +72,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "get": (get, "Reads a key."),
     "history": (history, "Shows who changed a key, when, and from what to what."),
     "incr": (keys, "Adds to a number and prints the result."),
+    "job": (job, "Lists, pauses and deletes the jobs of workers."),
     "load": (load, "Writes the keys in a JSON Lines or CSV file."),
     "namespace": (namespace, "Manages namespaces and their policies."),
     "node": (node, "Lists and changes the nodes of the cluster."),
@@ -92,6 +94,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "wal": (wal, "Reads the write-ahead log (WAL) of a node."),
     "warm": (warm, "Adds missing keys from a database, a file or a cluster."),
     "watch": (watch, "Prints changes to keys as they happen."),
+    "worker": (worker, "Runs jobs, such as write-behind, until SIGTERM or Ctrl-C."),
     "write-behind": (write_behind, "Stores keys in a database table, in the background."),
 }
 

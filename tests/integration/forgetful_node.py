@@ -18,8 +18,8 @@ import sys
 from pathlib import Path
 
 import uvloop
+from holdfast._shared import logs
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
-from holdfast_node import logs
 from holdfast_node.config import load
 from holdfast_node.server import run
 

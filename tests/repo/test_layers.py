@@ -95,7 +95,11 @@ IMPURE = {
 # Library -> the modules that may import it.
 STOPS_AT = {
     "pysyncobj": ("holdfast_raft.consensus.engine",),
-    "prometheus_client": ("holdfast_node.monitoring.metrics", "holdfast.patterns._loading.metrics"),
+    "prometheus_client": (
+        "holdfast_worker.monitoring",
+        "holdfast_node.monitoring.metrics",
+        "holdfast.patterns._loading.metrics",
+    ),
     "click": ("holdfast_cli", "holdfast_cli.*", "holdfast_chaos.cli"),
     "rich": ("holdfast_cli", "holdfast_cli.*"),
     "jsonschema_rs": ("holdfast._shared.documents.schema",),
@@ -103,6 +107,7 @@ STOPS_AT = {
         "holdfast_worker.*",
         "holdfast_cli.jobs.*",
         "holdfast_cli.write_behind.jobs",
+        "holdfast_node.monitoring.unheld_jobs",
         "holdfast.patterns._values.typed",
         "holdfast.patterns._values.tagged",
     ),
@@ -111,7 +116,7 @@ STOPS_AT = {
     "rdb": ("holdfast_cli.files.redis.snapshots",),
     "h2": ("holdfast._shared.network.python_channel",),
     "ngh2": ("holdfast_node.network.http2",),
-    "tornado": ("holdfast_node.network.*",),
+    "tornado": ("holdfast_node.network.*", "holdfast_worker.monitoring"),
     "cryptography": ("holdfast_cli.certs.authority", "holdfast_cli.backup.encryption"),
     "prompt_toolkit": ("holdfast_cli.shell.*",),
     "uvloop": (

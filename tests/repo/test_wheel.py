@@ -29,6 +29,7 @@ ENVIRONMENT = {
     "holdfast_cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
     "holdfast_cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast_cli/context_file.py": "where the contexts of the command line are",
+    "holdfast_worker/config.py": "the secrets that a destination names by url_env, password_env or token_env",
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS and HOLDFAST_DIRECT, if the program does not say",
     "holdfast/patterns/_caches/switch.py": "HOLDFAST_CACHE, which turns caching off without a deployment",
     "holdfast/_shared/network/settings.py": "the credentials of a client, if the program gives none",

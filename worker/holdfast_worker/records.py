@@ -19,7 +19,7 @@ def now_ms() -> int:
 
 
 class Job(Struct, frozen=True, kw_only=True):
-    """The definition of a job. Each write of it makes the job start again, with its saved state.
+    """The definition of a job. After each write of it, a running job starts again with its saved state.
 
     Attributes:
         namespace: the one it works on. Only administrators of this namespace can write the job.
@@ -30,6 +30,8 @@ class Job(Struct, frozen=True, kw_only=True):
         destination: a name in the configuration of workers. Empty: the job needs none.
         consumer: the job's consumer in `namespace`, which is dropped with the job. Empty: it has none.
         id: tells the job from earlier ones of the same name.
+        generation: grows with each change, which so starts a job that is stopped or done. Revisions cannot
+            serve: restores and recoveries renumber them.
     """
 
     namespace: str
@@ -40,6 +42,7 @@ class Job(Struct, frozen=True, kw_only=True):
     destination: str = ""
     consumer: str = ""
     paused: bool = False
+    generation: int = 1
     id: str = field(default_factory=lambda: secrets.token_hex(8))
     created_ms: int = field(default_factory=now_ms)
 
@@ -73,14 +76,14 @@ class Status(Struct, frozen=True, kw_only=True):
     """What the latest holder of a job has written about it.
 
     Attributes:
-        phase: starting, running, retrying, stopped (until the definition is written again) or done.
-        revision: of the definition that was run.
+        phase: starting, running, retrying, stopped or done.
+        generation: of the definition that was run.
         problem: why it is retrying or stopped.
         since_ms: when the phase began.
     """
 
     phase: str
-    revision: int
+    generation: int
     worker: str
     since_ms: int
     updated_ms: int

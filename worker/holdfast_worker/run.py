@@ -3,7 +3,7 @@
 A kind is a module with `async def work(run: Run) -> None`. How that call ends decides what happens next:
 
     it returns              the job is done, and is not run again
-    it raises StoppedError  the job waits until its definition is written again, as by `holdfast job resume`
+    it raises StoppedError  the job waits until its definition is changed, as by `holdfast job resume`
     any other exception     a new call after a pause of up to 5 s; RetryError gives the reason in plain words
     it is cancelled         pause, delete, a new definition, a lost lease, or the worker stops
 

@@ -1,10 +1,10 @@
-"""Reads and changes the jobs of a cluster, with the caller's rights. Leases are taken in lease.py."""
+"""Reads and changes the jobs of a cluster, with the caller's rights. Leases are taken in holder.py."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -18,14 +18,17 @@ from holdfast._shared.job_keys import (
     STATES,
     STATUSES,
     WORKERS,
+    phase_of,
 )
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast.changes import Backlog
+from holdfast.changes._results import consumer_of
 from holdfast.errors import HoldfastError, InvalidError, Reason
 from holdfast.keys import NAMESPACE
 from holdfast.v1 import access_pb2, placement_pb2
 
-from holdfast_worker.records import Job, Status, Worker
+from holdfast_worker.records import Job, Progress, Status, Worker
 
 DEFINITION_BYTES_MAX: Final = 256 << 10
 POLL_S: Final = 0.1
@@ -52,12 +55,15 @@ class Entry(NamedTuple):
     @property
     def phase(self) -> str:
         """A phase of `Status`, or: waiting (for a worker), pausing, paused."""
-        latest = self.status.phase if self.status and self.status.revision == self.revision else ""
-        if self.job.paused:
-            return "pausing" if self.holder else "paused"
-        if latest in {"stopped", "done"}:
-            return latest
-        return (latest or "starting") if self.holder else "waiting"
+        latest = self.status.phase if self.status and self.status.generation == self.job.generation else ""
+        return phase_of(latest, is_paused=self.job.paused, is_held=bool(self.holder))
+
+    @property
+    def progress(self) -> Progress | None:
+        """The latest report. It has a lag only while the job runs."""
+        if self.status is None or self.phase == "running":
+            return self.status.progress if self.status else None
+        return msgspec.structs.replace(self.status.progress, lag_s=None)
 
 
 def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, lease: bytes | None) -> Entry:
@@ -67,6 +73,9 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
         job = msgspec.json.decode(definition, type=Job)
         # Rights are checked on the key, so a definition must not name another namespace.
         flaw = "" if (job.namespace, job.name) == (namespace, name) else f"it calls itself {job.path[:140]!r}"
+        flaw = flaw or (
+            "" if "id" in msgspec.json.decode(definition, type=dict[str, msgspec.Raw]) else "it has no id"
+        )
     except (ValueError, RecursionError) as problem:
         flaw = str(problem)
     if flaw:
@@ -88,14 +97,18 @@ class Jobs:
 
     def __init__(self, client: Client) -> None:
         """client: of any namespace. It stays the caller's to close."""
-        self.client = Client(
-            client._backend, client._watches, namespace=JOBS_NAMESPACE, timeout_s=client.timeout_s
-        )
+        self.client = client
+        self.client = self.client_of(JOBS_NAMESPACE)
+
+    def client_of(self, namespace: str) -> Client:
+        """A client on the same connections. Do not close it."""
+        own = self.client
+        return Client(own._backend, own._watches, namespace=namespace, timeout_s=own.timeout_s)
 
     async def create(self, job: Job) -> Entry:
         """Stores a new job, and creates the namespace of jobs if needed. Create its consumer before."""
         check(job)
-        await self._create_namespace()
+        await self.create_namespace()
         key = DEFINITIONS + job.path
         steps = [Step.put(key, msgspec.json.encode(job)), *(Step.delete(p + job.path) for p in PARTS[1:])]
         if not (written := await self.client.txn([Compare.absent(key)], steps)):
@@ -106,7 +119,7 @@ class Jobs:
     async def get(self, namespace: str, name: str) -> Entry | None:
         """None: there is no such job."""
         path = f"{namespace}/{name}"
-        definition, status, lease = await self._values(path, DEFINITIONS, STATUSES, LEASES)
+        definition, lease, status = await self._values(path, DEFINITIONS, LEASES, STATUSES)
         if definition[1] is None:
             return None
         return entry_of(path, definition[0], definition[1], status[1], lease[1])
@@ -124,9 +137,10 @@ class Jobs:
             stored = await self.client.get(key)
             # As plain JSON, so that the fields of newer releases stay.
             document = decoded(stored.value, dict[str, Any])
-            if document is None or document.get("id") != job.id:
+            present = decoded(stored.value, Job)
+            if document is None or present is None or present.id != job.id:
                 raise invalid("name", f"job {job.path} was deleted or replaced meanwhile")
-            value = msgspec.json.encode(document | fields)
+            value = msgspec.json.encode(document | fields | {"generation": present.generation + 1})
             unchanged = Compare.revision(key, stored.revision)
             if written := await self.client.txn(
                 [unchanged], [Step.put(key, value), Step.get(LEASES + job.path)]
@@ -147,11 +161,20 @@ class Jobs:
 
     async def entries(self, namespace: str | None = None) -> list[Entry]:
         """The jobs of a namespace. Default: of all that the caller may see."""
-        namespaces = (namespace,) if namespace else await self.namespaces(to_read=True)
-        found: dict[str, dict[str, Item]] = {DEFINITIONS: {}, STATUSES: {}, LEASES: {}}
-        for prefix in prefixes_of(namespaces):
-            for part, items in found.items():
-                items.update({path_in(part, item.key): item for item in await self._scan(part + prefix)})
+        return await self.entries_of((namespace,) if namespace else await self.namespaces(to_read=True))
+
+    async def entries_of(self, namespaces: tuple[str, ...] | None) -> list[Entry]:
+        """The jobs of these namespaces. None: of all."""
+        prefixes = [""] if namespaces is None else [f"{namespace}/" for namespace in namespaces]
+        found: dict[str, dict[str, Item]] = {}
+        # Statuses last: a holder writes its last one before it releases the lease.
+        for part in (DEFINITIONS, LEASES, STATUSES):
+            scans = await asyncio.gather(*(self._scan(part + prefix) for prefix in prefixes))
+            found[part] = {
+                item.key.decode(errors="replace").removeprefix(part): item
+                for items in scans
+                for item in items
+            }
 
         def value(part: str, path: str) -> bytes | None:
             return found[part][path].value if path in found[part] else None
@@ -162,8 +185,13 @@ class Jobs:
         ]
 
     async def workers(self) -> list[Worker]:
-        """Those that run. A worker announces itself only once the namespace of jobs exists."""
+        """Those that run."""
         return [worker for item in await self._scan(WORKERS) if (worker := decoded(item.value, Worker))]
+
+    async def backlogs(self) -> dict[tuple[str, str], Backlog]:
+        """What waits for each consumer, by its namespace and name."""
+        spaces = await self._described()
+        return {(s.name, each.name): consumer_of(each, 0).backlog for s in spaces for each in s.consumers}
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:
         """Those whose jobs the caller may change, or read. None: all."""
@@ -179,33 +207,51 @@ class Jobs:
         session: Any = self.client._backend
         return await unary.call(session, f"/holdfast.v1.{method}", request, self.client.timeout_s)
 
-    async def _create_namespace(self) -> None:
-        if await self.exist():
-            return
-        request = placement_pb2.CreateNamespaceRequest(
-            namespace=placement_pb2.Namespace(
-                name=JOBS_NAMESPACE, eviction=placement_pb2.Namespace.EVICTION_NOEVICT, unit_parts=1
-            )
-        )
+    async def create_namespace(self) -> None:
+        """Creates the namespace of jobs, unless it exists. The node chooses its settings."""
+        request = placement_pb2.CreateNamespaceRequest(namespace=placement_pb2.Namespace(name=JOBS_NAMESPACE))
         try:
-            await self.call("Placement/CreateNamespace", request.SerializeToString())
+            if not await self.exist():
+                await self.call("Placement/CreateNamespace", request.SerializeToString())
         except InvalidError as problem:
             if "already exists" not in problem.message:
                 raise
+        session: Any = self.client._backend
+        for _ in range(int(self.client.timeout_s / POLL_S)):  # nodes learn of it a moment later
+            if JOBS_NAMESPACE in session.map.namespaces():
+                return
+            session.refresh_map()
+            await asyncio.sleep(POLL_S)
 
     async def exist(self) -> bool:
         """Whether the cluster has the namespace of jobs."""
-        answer = placement_pb2.ListNamespacesResponse.FromString(
-            await self.call("Placement/ListNamespaces", b"")
+        for each in await self._described():
+            if each.name == JOBS_NAMESPACE:
+                if each.eviction != each.EVICTION_NOEVICT or each.unit_parts != 1:
+                    why = "was not made for jobs, and could lose them: move its keys away, and delete it"
+                    raise invalid("namespace", f"{JOBS_NAMESPACE} {why}")
+                return True
+        return False
+
+    async def _described(self) -> Sequence[placement_pb2.Namespace]:
+        answer = await self.call("Placement/ListNamespaces", b"")
+        return placement_pb2.ListNamespacesResponse.FromString(answer).namespaces
+
+    async def _is_absence(self, problem: HoldfastError) -> bool:
+        """Whether the client knows no namespace of jobs, although its user could see one."""
+        is_hidden = problem.reason is Reason.PERMISSION_DENIED and problem.field == "namespace"
+        return (
+            await self.namespaces(to_read=True) != ()
+            if is_hidden
+            else problem.reason is Reason.UNKNOWN_NAMESPACE
         )
-        return any(each.name == JOBS_NAMESPACE for each in answer.namespaces)
 
     async def _values(self, path: str, *parts: str) -> list[tuple[int, bytes | None]]:
         """Revisions and values."""
         try:
             readings = await asyncio.gather(*(self.client.get(part + path) for part in parts))
         except HoldfastError as problem:
-            if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+            if not await self._is_absence(problem):
                 raise
             return [(0, None)] * len(parts)
         return [(reading.revision, reading.value) for reading in readings]
@@ -214,18 +260,9 @@ class Jobs:
         try:
             return [item async for item in self.client.scan(prefix=prefix)]
         except HoldfastError as problem:
-            if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+            if not await self._is_absence(problem):
                 raise
             return []
-
-
-def prefixes_of(namespaces: tuple[str, ...] | None) -> list[str]:
-    """What the paths of their jobs begin with."""
-    return [""] if namespaces is None else [f"{namespace}/" for namespace in namespaces]
-
-
-def path_in(part: str, key: bytes) -> str:
-    return key.decode(errors="replace").removeprefix(part)
 
 
 def check(job: Job) -> None:

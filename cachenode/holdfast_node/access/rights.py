@@ -1,6 +1,9 @@
 """What one caller may do, in the form in which it is checked for every operation.
 
 Rights are about keys, also in hashed namespaces. A range must lie within one granted prefix.
+
+Whoever writes a job borrows the rights of a worker. So the keys of a namespace's jobs are written by its
+administrators, and by nobody else, whatever a role says.
 """
 
 from __future__ import annotations
@@ -8,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS, WORKERS
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE, HASH_BYTES
 from holdfast.v1 import access_pb2 as pb
@@ -91,6 +95,15 @@ class Grants:
             namespace: KeyRights(self._prefixes(READ, namespace), self._prefixes(WRITE, namespace))
             for namespace in {ALL, *(namespace for _, namespace, _ in self.rights)}
         }
+        self._by_namespace[JOBS_NAMESPACE] = self._to_jobs()
+
+    def _to_jobs(self) -> KeyRights:
+        if self.is_admin:
+            return KeyRights((b"",), (b"",))
+        administered = sorted({where for kind, where, _ in self.rights if kind == ADMIN} - {JOBS_NAMESPACE})
+        own = [f"{part}{where}/" for where in administered for part in PARTS] + [WORKERS] * bool(administered)
+        prefixes = tuple(map(str.encode, own))
+        return KeyRights(self._prefixes(READ, JOBS_NAMESPACE) + prefixes, prefixes)
 
     def _prefixes(self, wanted: int, namespace: str) -> tuple[bytes, ...]:
         return tuple(
@@ -103,10 +116,11 @@ class Grants:
         return self._by_namespace.get(namespace) or self._by_namespace[ALL]
 
     def administers(self, namespace: str) -> bool:
-        return self.is_admin or (ADMIN, namespace, b"") in self.rights
+        return self.is_admin or (namespace != JOBS_NAMESPACE and (ADMIN, namespace, b"") in self.rights)
 
     def is_device_in(self, namespace: str) -> bool:
-        return (DEVICE, namespace, b"") in self.rights or (DEVICE, ALL, b"") in self.rights
+        is_granted = (DEVICE, namespace, b"") in self.rights or (DEVICE, ALL, b"") in self.rights
+        return is_granted and namespace != JOBS_NAMESPACE
 
     def sees(self, namespace: str) -> bool:
         """Whether it may learn that the namespace exists, and where its shards are."""

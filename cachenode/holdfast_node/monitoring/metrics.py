@@ -209,6 +209,12 @@ METRICS: tuple[Described, ...] = (
         "When the latest backup of the whole cluster finished. 0: this node knows of none.",
     ),
     Described("holdfast_backup_partial_timestamp_seconds", "gauge", (), "The same for a backup with -n."),
+    Described(
+        "holdfast_job_unheld",
+        "gauge",
+        ("namespace", "name", "phase"),
+        "1 for each job that no worker holds, by phase: waiting, stopped, paused. One node reports them.",
+    ),
     Described("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
     Described(
         "holdfast_memory_limit_bytes",
@@ -290,7 +296,7 @@ _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
-    *("namespace_evicts", "namespace_limit"),
+    *("namespace_evicts", "namespace_limit", "job_unheld"),
 )
 
 

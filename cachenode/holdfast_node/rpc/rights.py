@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError
 from holdfast.types import Outcome
 
@@ -79,6 +80,8 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
         is_open = grants.may_monitor and method == "Placement/GetNamespaceFigures"
         may_read = b"" in grants.to_keys(request.name).read
         return "" if is_open or may_read else "the right to read all keys of the namespace"
+    if method == "Placement/CreateNamespace" and request.namespace.name == JOBS_NAMESPACE:
+        return "" if grants.to_keys(JOBS_NAMESPACE).write else "the right admin on a namespace"
     if method in _FOR_BACKUPS:
         return "" if grants.may_monitor and b"" in grants.to_keys(ALL).read else "the role backup"
     return "" if method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name) else "the role admin"

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 import uvloop
-from holdfast_node import logs
+from holdfast._shared import logs
 from holdfast_node.config import Config, ConfigError, load, split_address
 from holdfast_node.server import StartRefusedError, run
 from holdfast_raft.platform.disk import Disk

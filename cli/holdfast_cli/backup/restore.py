@@ -16,13 +16,14 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
 
-from holdfast_cli.backup import limits, rights
+from holdfast_cli.backup import jobs, limits, rights
 from holdfast_cli.backup.client import BackupClient, as_temporary
 from holdfast_cli.backup.manifest import Manifest, pieces
 from holdfast_cli.backup.store import Folder
@@ -48,6 +49,11 @@ class _Work(NamedTuple):
 
     def records(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
         """The keys of a namespace in order, with the stamps of their images. Raises DamagedBackupError."""
+        if self.names[namespace] == JOBS_NAMESPACE:
+            return iter(jobs.restored(self._saved(namespace)))
+        return self._saved(namespace)
+
+    def _saved(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
         for keys, image in pieces(self.manifest.images, namespace):
             assert image is not None, "a manifest has no gap"
             for records in self.folder.read(image):
@@ -73,11 +79,14 @@ async def restore(
             Reason.UNKNOWN_NAMESPACE, f"the backup has no namespace {name!r}, only {manifest.namespaces}"
         )
     names = names or {name: name for name in manifest.namespaces}
-    manifest = manifest._replace(images=tuple(image for image in manifest.images if image.namespace in names))
     async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
         known = await client.patiently(lambda _: client.catalog())
         saved = manifest.catalog
         _check_cluster(saved, known.catalog, other_cluster=other_cluster)
+        names, notes = await jobs.choose(options, names, known)
+        manifest = manifest._replace(
+            images=tuple(each for each in manifest.images if each.namespace in names)
+        )
         users = rights.brings_users(saved, known, asked=users, is_all=is_all)
         work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
         if users:
@@ -90,8 +99,8 @@ async def restore(
                 "the backup has rights on, which need TLS on all nodes: set it up, or add --no-users"
             )
         steps = _Steps(client, known)
-        await steps.check_empty(names.values())
-        notes = [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
+        await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
+        notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
         keys = sum(len(records.places) for name in names for records, _ in work.records(name))
         if not dry_run:
             await steps.run(work)
@@ -175,7 +184,8 @@ class _Steps:
             has_begun = True
             await self._refresh_map()
             for name in set(names.values()).intersection(self._map.namespaces()).difference(begun.staged):
-                if await self._count(name, revision=0):
+                # Running workers have keys in the namespace of jobs. `jobs.choose` has found no job there.
+                if name != JOBS_NAMESPACE and await self._count(name, revision=0):
                     if not begun.staged:
                         await self.end(abort=True)
                         has_begun = False

@@ -10,21 +10,39 @@ async with open_client(options, namespace) as client:
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
 from typing import Any, Final
 
 import click
 import msgspec
-from holdfast_worker.records import Job
+from holdfast._shared.network.endpoints import parse_endpoints
+from holdfast_worker.matching import why_unheld
+from holdfast_worker.records import Job, Worker, now_ms
 from holdfast_worker.store import Entry, Jobs
 
 from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.server import dev_worker
 
-START_S: Final = 15.0
+START_S: Final = 30.0
+NOTICE_S: Final = 2.5
+"""In which a worker notices a new destination, and says so."""
 
 
-def destination_name(_options: Options, given: str, _type: str) -> str:
-    """The name for `Job.destination`, given the value of --to and the type of destination that is needed."""
-    return given
+def destination_name(options: Options, given: str, kind: str) -> str:
+    """The name for `Job.destination`, given the value of --to. kind: database or cluster.
+
+    The worker of `holdfast dev` can be given an address. Raises click.ClickException.
+    """
+    if ":" not in given:
+        return given
+    if (folder := dev_worker.folder_of(parse_endpoints(options.endpoints))) is None:
+        flag = "--database NAME=URL" if kind == "database" else "--cluster NAME=HOST:PORT"
+        raise click.UsageError(
+            "give the name of a destination, not its address: addresses and secrets stay with the workers."
+            f" Name it there with `holdfast worker {flag}`, or in the file of --config"
+        )
+    return dev_worker.add_destination(folder, "url" if kind == "database" else "endpoints", given)
 
 
 async def find(jobs: Jobs, name: str, *, kind: str = "") -> Entry:
@@ -42,27 +60,51 @@ async def find(jobs: Jobs, name: str, *, kind: str = "") -> Entry:
 
 async def started(jobs: Jobs, job: Job) -> Entry:
     """Waits until the job works, and says on stderr why if it does not. `phase` of the result tells which."""
-    entry = await jobs.wait(job, lambda entry: entry.phase not in {"waiting", "starting"}, START_S)
-    if entry is None:
-        raise CommandError(f"job {job.path} was deleted meanwhile")
+    entry = await settled(jobs, job)
     if entry.phase not in {"running", "done"}:
-        note(f"job {job.path} is {entry.phase}: {await problem_of(jobs, entry)}")
+        problem = await problem_of(jobs, entry)
+        note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
     return entry
 
 
-async def problem_of(_jobs: Jobs, entry: Entry) -> str:
+async def settled(jobs: Jobs, job: Job) -> Entry:
+    """The job once a worker has tried it, or none can, or after START_S."""
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + START_S
+    while True:
+        entry = await jobs.wait(job, lambda entry: entry.phase not in {"waiting", "starting"}, NOTICE_S)
+        if entry is None:
+            raise CommandError(f"job {job.path} was deleted meanwhile")
+        if entry.phase not in {"waiting", "starting"} or clock() >= deadline or await problem_of(jobs, entry):
+            return entry
+
+
+async def problem_of(jobs: Jobs, entry: Entry) -> str:
+    """As `explain`. The worker of `holdfast dev` gets time to start."""
+    workers = await jobs.workers() if entry.phase == "waiting" else []
+    if entry.phase == "waiting" and not workers and now_ms() < entry.job.created_ms + 1000 * START_S:
+        session: Any = jobs.client._backend
+        if dev_worker.folder_of(session.streams.endpoints):
+            return ""
+    return explain(entry, workers)
+
+
+def explain(entry: Entry, workers: Sequence[Worker]) -> str:
     """Why the job does not work, also if no worker can take it. Empty: nothing is wrong."""
-    return entry.status.problem if entry.status else ""
+    if entry.flaw:
+        return f"its definition cannot be read: {entry.flaw}"
+    if entry.phase == "waiting":
+        return why_unheld(entry.job, workers)
+    return entry.status.problem if entry.status and entry.phase in {"retrying", "stopped"} else ""
 
 
 def fields_of(entry: Entry, problem: str) -> dict[str, Any]:
     """The job as JSON output."""
-    progress = msgspec.to_builtins(entry.status.progress) if entry.status else None
     return msgspec.to_builtins(entry.job) | {  # type: ignore[no-any-return]
         "phase": entry.phase,
         "worker": entry.holder or None,
         "problem": problem or None,
-        "progress": progress,
+        "progress": msgspec.to_builtins(entry.progress),
         "since_ms": entry.status.since_ms if entry.status else None,
         "updated_ms": entry.status.updated_ms if entry.status else None,
     }

@@ -12,7 +12,7 @@ from holdfast_cli.commands import CommandError, Options, note, output_option, ru
 from holdfast_cli.devices import fleet, simulate
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import bytes_text, count_text, parse_bytes, print_json_line
-from holdfast_cli.server import dev_layout, dev_security, requirements, supervisor
+from holdfast_cli.server import dev_layout, dev_security, dev_worker, requirements, supervisor
 from holdfast_cli.server.dev_layout import RequestedShape, Shape
 
 EXAMPLES = """
@@ -71,7 +71,8 @@ def dev(
 ) -> None:
     """Runs a cluster on this machine until Ctrl-C.
 
-    The number of nodes and the shards are fixed at the first start. A node that dies is restarted.
+    The number of nodes and the shards are fixed at the first start. A node that dies is restarted. A
+    worker starts when a job exists.
     """
     requirements.check()
     with dev_layout.locked(folder):
@@ -92,6 +93,7 @@ def dev(
         if taken:
             raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
         dev_layout.write(folder, shape)
+        dev_worker.write_config(folder)
         if shape.secure:
             dev_security.make_certificates(folder)
         note(f"starting {count_text(shape.nodes, 'node')}, data in {folder} ...")
@@ -101,12 +103,22 @@ def dev(
 
 async def _supervise(options: Options, folder: Path, shape: Shape, has_fleet: bool) -> None:
     beside: list[asyncio.Task[None]] = []  # cancelled when the event loop ends
+    processes = supervisor.Supervisor(folder, shape, note)
+
+    async def run_worker() -> None:
+        await dev_worker.until_a_job_exists(folder, shape)
+        log = folder / dev_worker.LOG_FILE
+        note(f"starting a worker: destinations in {folder / dev_worker.CONFIG_FILE}, log {log}")
+        await processes.keep_worker(dev_worker.arguments(folder, shape), log)
 
     async def ready() -> None:
         secrets: dict[str, str | None] = {}
         if shape.secure:
             ca = dev_layout.certs_home(folder) / "ca.crt"
             secrets = {"tls_ca": str(ca), "token": await dev_security.enable_rights(folder, shape)}
+        beside.append(asyncio.create_task(dev_worker.tell_folder(folder, shape)))
+        beside.append(asyncio.create_task(run_worker()))
+        await asyncio.sleep(0)
         if options.is_json:
             _print_json(shape, secrets)
         else:
@@ -114,7 +126,7 @@ async def _supervise(options: Options, folder: Path, shape: Shape, has_fleet: bo
         if has_fleet:
             beside.append(asyncio.create_task(_run_fleet(shape)))
 
-    await supervisor.Supervisor(folder, shape, note).run(ready)
+    await processes.run(ready)
 
 
 async def _run_fleet(shape: Shape) -> None:

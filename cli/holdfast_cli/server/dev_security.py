@@ -25,6 +25,8 @@ def make_certificates(folder: Path) -> None:
     if not (authority.folder / "node.crt").exists():
         authority.create(VALID_FOR)
         authority.issue("node", NODE_NAME, (HOST, "localhost"), VALID_FOR)
+    if not (authority.folder / "worker.crt").exists():
+        authority.issue("worker", "admin", (), VALID_FOR)
 
 
 async def enable_rights(folder: Path, shape: Shape) -> str | None:

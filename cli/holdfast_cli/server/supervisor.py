@@ -1,11 +1,11 @@
-"""Runs the nodes of a dev cluster as processes, and restarts those that die.
+"""Runs the nodes and the worker of a dev cluster as processes, and restarts those that die.
 
 A node that dies is restarted at once. If it dies again soon, it is restarted after a pause that grows from
 one death to the next. If it dies before the cluster has served, the start fails with the last lines of its
 log.
 
-Stopping sends SIGTERM to all nodes, and SIGKILL to those that still run after `STOP_S` or at the second
-Ctrl-C. Each node has its own session, so that Ctrl-C in the terminal only reaches the supervisor.
+Stopping sends SIGTERM to the worker, then to all nodes, and SIGKILL to those that still run after `STOP_S`
+or at the second Ctrl-C. Each has its own session, so that Ctrl-C in the terminal only reaches the supervisor.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ import os
 import signal
 import ssl
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import grpc.aio
+from holdfast._shared.network.settings import VARIABLES
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import CommandError
@@ -37,11 +38,13 @@ SLOW_S = 10.0
 STOP_S = 10.0
 PROBE_EVERY_S = 0.05
 PROBE_TIMEOUT_S = 1.0
+WORKER = 0  # in place of the id of a node
 PAUSE_FIRST_S = 0.5  # after the second death
 PAUSE_LAST_S = 10.0
 # After a node has run this long, it is restarted at once again.
 STEADY_S = 30.0
 LOG_LINES_SHOWN = 15
+_OF_OTHER_CLUSTERS = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
 
 
 class Supervisor:
@@ -52,6 +55,8 @@ class Supervisor:
         self._shape = shape
         self._report = report
         self._processes: dict[int, asyncio.subprocess.Process] = {}
+        self._worker_arguments: list[str] = []
+        self._logs = {node: dev_layout.node_home(folder, node) / "log" for node in shape.node_ids()}
         self._stopping = asyncio.Event()
         self._hurry = asyncio.Event()
         self._is_ready = False
@@ -83,13 +88,20 @@ class Supervisor:
         except* CommandError as failures:
             failed = failures.exceptions[0]
         finally:
-            await self._end_all()
+            self._stopping.set()
+            await self._end([WORKER], "the worker")  # while the nodes serve, so that it can release its jobs
+            await self._end(self._shape.node_ids(), "nodes")
             for number in (signal.SIGINT, signal.SIGTERM):
                 loop.remove_signal_handler(number)
         if failed is not None:
             raise failed
 
-    # ---- one node -----------------------------------------------------------------
+    async def keep_worker(self, arguments: list[str], log: Path) -> None:
+        """Runs `holdfast` with these arguments until `stop`, as it runs a node."""
+        self._worker_arguments, self._logs[WORKER] = arguments, log
+        await self._keep(WORKER)
+
+    # ---- one process --------------------------------------------------------------
 
     async def _keep(self, node: int) -> None:
         pause = 0.0
@@ -105,24 +117,30 @@ class Supervisor:
             if loop.time() - began > STEADY_S:
                 pause = 0.0
             when = f" in {pause:g} s" if pause else ""
-            self._report(f"node {node} (pid {process.pid}) {end}; restarting it{when}")
+            why = f":\n{self._last_lines(node, 1)}" if node == WORKER and process.returncode == 1 else ""
+            self._report(f"{_name(node)} (pid {process.pid}) {end}; restarting it{when}{why}")
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stopping.wait(), pause)
             pause = min(2 * pause, PAUSE_LAST_S) or PAUSE_FIRST_S
 
     async def _spawn(self, node: int) -> asyncio.subprocess.Process:
-        home = dev_layout.node_home(self._folder, node)
-        arguments = ["-P", "-m", "holdfast_node", "--config", str(home / "config.toml")]
-        if not self._shape.made:
-            arguments.append("--init")
-        with (home / "log").open("ab") as log:
+        environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+        if node == WORKER:
+            arguments = ["holdfast_cli", *self._worker_arguments]
+            environment = {
+                name: value for name, value in environment.items() if name not in _OF_OTHER_CLUSTERS
+            }
+        else:
+            config = dev_layout.node_home(self._folder, node) / "config.toml"
+            arguments = ["holdfast_node", "--config", str(config), *([] if self._shape.made else ["--init"])]
+        with self._logs[node].open("ab") as log:
             process = await asyncio.create_subprocess_exec(
-                sys.executable, *arguments, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log,
-                start_new_session=True, env={**os.environ, "PYTHONUNBUFFERED": "1"},
+                sys.executable, "-P", "-m", *arguments, stdin=asyncio.subprocess.DEVNULL, stdout=log,
+                stderr=log, start_new_session=True, env=environment,
             )  # fmt: skip
+        if self._is_ready and node in self._processes:
+            self._report(f"{_name(node)} restarted (pid {process.pid})")
         self._processes[node] = process
-        if self._is_ready:
-            self._report(f"node {node} restarted (pid {process.pid})")
         return process
 
     async def _wait(self, process: asyncio.subprocess.Process) -> bool:
@@ -136,10 +154,10 @@ class Supervisor:
             death.cancel()
             stop.cancel()
 
-    def _last_lines(self, node: int) -> str:
-        log = dev_layout.node_home(self._folder, node) / "log"
+    def _last_lines(self, node: int, count: int = LOG_LINES_SHOWN) -> str:
+        log = self._logs[node]
         with contextlib.suppress(OSError):
-            lines = log.read_text(encoding="utf-8", errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+            lines = log.read_text(encoding="utf-8", errors="replace").splitlines()[-count:]
             return "\n".join(f"  {line}" for line in lines)
         return f"  ({log} cannot be read)"
 
@@ -190,8 +208,9 @@ class Supervisor:
 
     # ---- stopping -----------------------------------------------------------------
 
-    async def _end_all(self) -> None:
-        running = [process for process in self._processes.values() if process.returncode is None]
+    async def _end(self, nodes: Iterable[int], what: str) -> None:
+        started = [self._processes[node] for node in nodes if node in self._processes]
+        running = [process for process in started if process.returncode is None]
         _signal_all(running, signal.SIGTERM)
         all_gone = asyncio.gather(*(process.wait() for process in running))
         hurry = asyncio.ensure_future(self._hurry.wait())
@@ -200,9 +219,13 @@ class Supervisor:
         hurry.cancel()
         left = [process for process in running if process.returncode is None]
         if left:
-            self._report(f"killing nodes that did not stop: pid {', '.join(str(p.pid) for p in left)}")
+            self._report(f"killing {what} that did not stop: pid {', '.join(str(p.pid) for p in left)}")
             _signal_all(left, signal.SIGKILL)
         await all_gone
+
+
+def _name(node: int) -> str:
+    return "the worker" if node == WORKER else f"node {node}"
 
 
 def _signal_all(processes: list[asyncio.subprocess.Process], number: signal.Signals) -> None:

@@ -255,7 +255,11 @@ class Session:
             else known.locate(call.namespace, call.where)
         )
         if shard is None:
-            if self.has_connected:
+            if self.router.is_restricted and call.attempts < retry.NAMESPACE_ATTEMPTS:
+                call.attempts += 1  # PERMISSION_DENIED is final, but the namespace or the right may be new
+                self.refresh_map()
+                self._retry_queue.add(call, retry.BACKOFF_MS_MAX / 1000, has_hint=False)
+            elif self.has_connected:
                 self._retry_or_fail(call, self.router.missing(call.namespace))
             elif mistake := self._failures.mistake():
                 self._fail(call, mistake)

@@ -13,3 +13,12 @@ STATES: Final = "v1/state/"
 PARTS: Final = (DEFINITIONS, LEASES, STATUSES, STATES)
 """Each is followed by NAMESPACE/NAME."""
 WORKERS: Final = "v1/workers/"
+
+
+def phase_of(latest: str, *, is_paused: bool, is_held: bool) -> str:
+    """A job's phase. latest: the one in its status, if that is of the present definition."""
+    if is_paused:
+        return "pausing" if is_held else "paused"
+    if latest in {"stopped", "done"}:
+        return latest
+    return (latest or "starting") if is_held else "waiting"

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast.errors import NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
@@ -32,6 +33,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
+from holdfast_node.rpc.placement import jobs_namespace
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
@@ -280,6 +282,8 @@ class PlacementAdmin:
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
+        if request.namespace.name == JOBS_NAMESPACE:
+            request = jobs_namespace.creation(request, leading.state.level)
         namespace = placement_convert.namespace_asked(request.namespace, leading.state.level)
         _check_not_restoring(leading, namespace.name)
         command = new_namespace(
@@ -302,6 +306,8 @@ class PlacementAdmin:
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
         _check_not_restoring(leading, request.name)
+        if request.name == JOBS_NAMESPACE:
+            jobs_namespace.check_change(request)
         command = commands.SetNamespace(
             request.name,
             request.budget_bytes if request.HasField("budget_bytes") else None,

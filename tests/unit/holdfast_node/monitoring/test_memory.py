@@ -48,7 +48,7 @@ def test_a_system_that_does_not_tell_has_no_figure(tmp_path):
 
 PROGRAM = """
 import asyncio, resource, sys, threading
-from holdfast_node import logs
+from holdfast._shared import logs
 from holdfast_node.monitoring import memory
 logs.set_up("error", "text")
 memory.end_when_exhausted()

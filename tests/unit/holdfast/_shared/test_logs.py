@@ -6,7 +6,7 @@ import json
 import logging
 import sys
 
-from holdfast_node.logs import JsonFormatter, TextFormatter
+from holdfast._shared.logs import JsonFormatter, TextFormatter
 
 
 def record(message: str, *, failed: bool = False) -> logging.LogRecord:

@@ -1,0 +1,41 @@
+"""The jobs that no worker holds. A node reports them, because no worker may be left to do so."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATUSES, phase_of
+from holdfast.keys import KeyRange
+
+from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_node.cache.keyspace.buckets import Buckets
+
+
+class _Fields(msgspec.Struct):
+    """Of a definition or a status. The decoder skips the others."""
+
+    generation: Any = 1
+    paused: Any = False
+    phase: str = ""
+
+
+def unheld_jobs(keys: Buckets) -> Iterator[tuple[str, str, str]]:
+    """Namespace, name and phase of each that is not done, given the keys of the namespace of jobs."""
+    for key, record in keys.items(*KeyRange.of_prefix(DEFINITIONS.encode())):
+        path = key[len(DEFINITIONS) :]
+        if keys.get(LEASES.encode() + path) is not None:
+            continue
+        job, status = _fields(record), _fields(keys.get(STATUSES.encode() + path) or b"")
+        latest = status.phase if status.generation == job.generation else ""
+        if (phase := phase_of(latest, is_paused=job.paused is True, is_held=False)) != "done":
+            namespace, _, name = path.decode(errors="backslashreplace").partition("/")
+            yield namespace, name, phase
+
+
+def _fields(record: bytes) -> _Fields:
+    try:
+        return msgspec.json.decode(memoryview(record)[HEADER_BYTES:], type=_Fields)
+    except (ValueError, RecursionError):
+        return _Fields()

@@ -1,0 +1,67 @@
+"""What a restore does with jobs: those of the backup come back paused, and never replace others.
+
+A running job would write the old values of a backup over newer rows, perhaps from a copy made for a test.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATUSES, WORKERS
+from holdfast.errors import Reason, error
+from holdfast.v1 import backup_pb2 as pb
+from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_worker.store import Jobs, decoded, entry_of
+
+from holdfast_cli.commands import Options
+from holdfast_cli.data.client import open_client
+
+PAUSED = "jobs are restored paused, and without their queues: see `holdfast job list`"
+KEPT = "this cluster has jobs, so those of the backup are not restored"
+
+
+async def choose(
+    options: Options, names: Mapping[str, str], known: pb.GetCatalogResponse
+) -> tuple[Mapping[str, str], list[str]]:
+    """The names to restore, and what to tell the operator. Raises HoldfastError."""
+    if JOBS_NAMESPACE not in names.values():
+        return names, []
+    if names.get(JOBS_NAMESPACE) != JOBS_NAMESPACE:
+        raise error(Reason.INVALID, f"{JOBS_NAMESPACE} is reserved for jobs: choose another name with --as")
+    is_present = any(namespace.name == JOBS_NAMESPACE for namespace in known.catalog.namespaces)
+    if is_present and JOBS_NAMESPACE not in known.restore.namespaces and not known.restore.whole_cluster:
+        async with open_client(options, JOBS_NAMESPACE) as client:
+            if await Jobs(client).entries_of(None):
+                if len(names) == 1:
+                    raise error(Reason.CONDITION_FAILED, f"{KEPT}: delete them first")
+                return {old: new for old, new in names.items() if old != JOBS_NAMESPACE}, [KEPT]
+    return names, [PAUSED]
+
+
+def restored(pages: Iterable[tuple[pb.Records, int]]) -> list[tuple[pb.Records, int]]:
+    """The pages of the namespace of jobs without leases and workers, and with unfinished jobs paused."""
+    pages = list(pages)
+    values = {
+        key.decode(errors="replace"): record[HEADER_BYTES:]
+        for page, _ in pages
+        for key, record in zip(page.places, page.records, strict=True)
+    }
+    changed = []
+    for page, stamp_ms in pages:
+        kept = pb.Records()
+        for place, record in zip(page.places, page.records, strict=True):
+            key = place.decode(errors="replace")
+            if not key.startswith((LEASES, WORKERS)):
+                kept.places.append(place)
+                kept.records.append(record[:HEADER_BYTES] + _paused(key, values))
+        changed.append((kept, stamp_ms))
+    return changed
+
+
+def _paused(key: str, values: Mapping[str, bytes]) -> bytes:
+    value, path = values[key], key.removeprefix(DEFINITIONS)
+    document = decoded(value, dict) if key.startswith(DEFINITIONS) else None
+    if document is None or entry_of(path, 0, value, values.get(STATUSES + path), None).phase == "done":
+        return value
+    return json.dumps(document | {"paused": True}, ensure_ascii=False, separators=(",", ":")).encode()

@@ -1,0 +1,224 @@
+"""The work of `holdfast job ...`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import click
+import msgspec
+from holdfast.changes import Backlog
+from holdfast.errors import HoldfastError, Reason
+from holdfast.keys import NAMESPACE
+from holdfast_worker.records import Job, now_ms
+from holdfast_worker.store import Entry, Jobs
+
+from holdfast_cli import confirmation
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.data.client import open_client
+from holdfast_cli.jobs import common
+from holdfast_cli.output import age_text, count_text, print_json, print_table
+
+DRAIN_S: Final = 3.0
+"""How long `delete` lets a running job deliver what waits, before it asks."""
+RELEASE_S: Final = 20.0
+
+
+@asynccontextmanager
+async def _open(options: Options) -> AsyncIterator[Jobs]:
+    async with open_client(options, options.namespace) as client:
+        yield Jobs(client)
+
+
+async def list_jobs(options: Options, namespace: str | None) -> None:
+    async with _open(options) as jobs:
+        if await jobs.namespaces(to_read=True) == ():
+            raise CommandError(
+                "jobs are shown to users with the right admin on their namespace, and you have none"
+            )
+        entries, workers, backlogs = (
+            await jobs.entries(namespace),
+            await jobs.workers(),
+            await jobs.backlogs(),
+        )
+    problems = [common.explain(entry, workers) for entry in entries]
+    queues = [backlogs.get((entry.job.namespace, entry.job.consumer)) for entry in entries]
+    if options.is_json:
+        documents = list(map(_fields, entries, problems, queues))
+        print_json({"jobs": documents, "workers": msgspec.to_builtins(workers)})
+        return
+    if entries:
+        columns = ("NAMESPACE", "NAME", "KIND", "DESTINATION", "PHASE", "WORKER", "QUEUED", "PROGRESS")
+        print_table(columns, map(_row, entries, queues))
+    else:
+        note("there are no jobs")
+    for entry, problem in zip(entries, problems, strict=True):
+        if problem:
+            note(f"{_plain(entry.job.path)}: {_plain(problem)}")
+    for worker in workers:
+        note(_plain(f"worker {worker.name} has the destinations: {', '.join(worker.destinations) or 'none'}"))
+    if not workers and not any(problems):
+        note("no worker is running")
+
+
+async def show(options: Options, name: str) -> None:
+    async with _open(options) as jobs:
+        entry = await common.find(jobs, name)
+        job, problem = entry.job, await common.problem_of(jobs, entry)
+        backlog = (await jobs.backlogs()).get((job.namespace, job.consumer))
+    if options.is_json:
+        print_json(_fields(entry, problem, backlog))
+        return
+    is_timed = entry.status is not None and entry.status.phase == entry.phase
+    since = f" for {age_text((now_ms() - entry.status.since_ms) / 1000)}" if entry.status and is_timed else ""
+    lines = {
+        "job": job.path, "kind": job.kind, "destination": job.destination, "phase": entry.phase + since,
+        "problem": problem, "worker": entry.holder, "progress": _progress_text(entry),
+        "queued": backlog and _backlog_text(backlog),
+        "settings": json.dumps(job.settings, ensure_ascii=False),
+    }  # fmt: skip
+    for label, text in lines.items():
+        if text:
+            click.echo(f"{label:<12} {_plain(str(text))}")
+
+
+async def pause(options: Options, name: str, wait_s: float) -> None:
+    async with _open(options) as jobs:
+        job = _unfinished(await common.find(jobs, name)).job
+        options.note_cluster()
+        entry = await _pause(jobs, job, wait_s)
+    if entry.holder:
+        raise CommandError(
+            f"job {job.path} is not paused yet: worker {entry.holder} is still at work after {wait_s:g} s."
+            " The pause stays in force; repeat the command to wait longer",
+            EXIT_UNKNOWN,
+        )
+    _print_outcome(options, entry, "", "is paused: no worker runs it")
+
+
+async def resume(options: Options, name: str) -> None:
+    async with _open(options) as jobs:
+        entry = _unfinished(await common.find(jobs, name))
+        options.note_cluster()
+        if entry.job.paused or entry.phase == "stopped":
+            await jobs.change(entry.job, paused=False)
+        entry = await common.settled(jobs, entry.job)
+        problem = await common.problem_of(jobs, entry)
+    if entry.phase == "stopped":
+        raise CommandError(f"job {entry.job.path} has stopped again: {_plain(problem)}")
+    _print_outcome(options, entry, problem, f"is {entry.phase}" + (f": {problem}" if problem else ""))
+
+
+async def delete(options: Options, name: str, confirm: str | None) -> None:
+    """Drops the consumer first: a queue without a job would fill up, and stop writes."""
+    async with _open(options) as jobs:
+        entry = await common.find(jobs, name)
+        job = entry.job
+        if confirm not in {None, job.name, job.path}:
+            raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was deleted")
+        options.note_cluster()
+        discarded = await _drop_consumer(jobs, entry, is_confirmed=confirm is not None)
+        if entry.holder and not entry.flaw and (holder := (await _pause(jobs, job, RELEASE_S)).holder):
+            note(f"warning: worker {holder} is still ending its last step")
+        await jobs.delete(job)
+    if options.is_json:
+        print_json({"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded})
+    else:
+        lost = (
+            f", with about {count_text(discarded, 'change')} that it had not delivered" if discarded else ""
+        )
+        click.echo(f"job {_plain(job.path)} is deleted{lost}")
+
+
+async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:
+    """Returns how many changes were discarded. The node decides whether any wait: figures may be old."""
+    job, clock = entry.job, asyncio.get_running_loop().time
+    if not (NAMESPACE.match(job.consumer) and NAMESPACE.match(job.namespace)):
+        return 0
+    changes = jobs.client_of(job.namespace).changes
+    patient_until = clock() + DRAIN_S * (entry.phase == "running")
+    while (backlog := (await jobs.backlogs()).get((job.namespace, job.consumer))) is not None:
+        try:
+            await changes.drop(job.consumer)
+            break
+        except HoldfastError as problem:
+            if problem.reason is not Reason.CONDITION_FAILED:
+                raise
+        if clock() >= patient_until:
+            if not is_confirmed:
+                _ask(job, backlog)
+            await changes.drop(job.consumer, discard=True)
+            return max(1, backlog.keys + backlog.refused)
+        await asyncio.sleep(0.3)
+    return 0
+
+
+def _ask(job: Job, backlog: Backlog) -> None:
+    """Raises click.UsageError unless a person agrees."""
+    count = f" ({_backlog_text(backlog)})" if backlog.keys or backlog.refused else ""
+    loss = f"job {job.path} has changes that have not reached its destination{count}"
+    if not confirmation.is_interactive():
+        raise click.UsageError(f"{loss}: let it deliver them, or discard them with --confirm {job.name}")
+    if click.prompt(f"{loss}. Type its name to discard them", err=True) not in {job.name, job.path}:
+        raise click.UsageError(f"that is not {job.name!r}: nothing was deleted")
+
+
+async def _pause(jobs: Jobs, job: Job, wait_s: float) -> Entry:
+    if not job.paused:
+        await jobs.change(job, paused=True)
+    entry = await jobs.wait(job, lambda entry: entry.phase != "pausing", wait_s)
+    if entry is None or not entry.job.paused:
+        raise CommandError(f"job {job.path} was {'resumed' if entry else 'deleted'} meanwhile")
+    return entry
+
+
+def _unfinished(entry: Entry) -> Entry:
+    if entry.flaw:
+        raise CommandError(f"job {entry.job.path!r} cannot be read, so it can only be deleted: {entry.flaw}")
+    if entry.phase == "done":
+        raise CommandError(f"job {entry.job.path} is done, and does not run again")
+    return entry
+
+
+def _print_outcome(options: Options, entry: Entry, problem: str, text: str) -> None:
+    if options.is_json:
+        print_json(common.fields_of(entry, problem))
+    else:
+        click.echo(_plain(f"job {entry.job.path} {text}"))
+
+
+def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, Any]:
+    return common.fields_of(entry, problem) | {"queue": backlog._asdict() if backlog else None}
+
+
+def _row(entry: Entry, backlog: Backlog | None) -> list[str]:
+    job, queued = entry.job, str(backlog.keys) if backlog else ""
+    cells = (job.namespace, job.name, job.kind, job.destination, entry.phase, entry.holder, queued)
+    return [*map(_plain, cells), _plain(_progress_text(entry))]
+
+
+def _progress_text(entry: Entry) -> str:
+    if (progress := entry.progress) is None:
+        return ""
+    parts = [progress.doing if entry.phase == "running" else ""]
+    if progress.done is not None:
+        parts.append(f"{progress.done}" + (f" of {progress.total}" if progress.total else ""))
+    if progress.lag_s is not None:
+        parts.append(f"lag {progress.lag_s:.1f} s")
+    if progress.set_aside:
+        parts.append(f"{progress.set_aside} set aside")
+    return ", ".join(filter(None, parts))
+
+
+def _backlog_text(backlog: Backlog) -> str:
+    oldest = f", the oldest for up to {age_text(backlog.oldest_ms / 1000)}" if backlog.keys else ""
+    refused = f", {backlog.refused} set aside" if backlog.refused else ""
+    return f"{count_text(backlog.keys, 'change')}{oldest}{refused}; the queue is {backlog.fullness:.0%} full"
+
+
+def _plain(text: str) -> str:
+    """Stored text on one line, and unable to steer a terminal."""
+    return "".join(char if char.isprintable() else " " for char in text)

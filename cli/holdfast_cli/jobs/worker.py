@@ -1,0 +1,90 @@
+"""`holdfast worker`: runs a worker in this process."""
+
+from __future__ import annotations
+
+import importlib.util
+from functools import partial
+from pathlib import Path
+
+import click
+from holdfast._redaction import has_secret
+from holdfast._shared.distribution import install_command
+
+from holdfast_cli.commands import CommandError, Options, endpoints_option, note, run, verb
+
+EXAMPLES = """
+# Run the jobs that write to the destination `default`, a database
+$ holdfast worker --database postgresql://shop@127.0.0.1/shop
+
+# With destinations and their secrets from a file
+$ holdfast worker --config worker.toml --endpoints 10.0.0.1:7400 --http 0.0.0.0:7600
+"""
+MODULES = ("sqlalchemy", "prometheus_client", "tornado")
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "worker", EXAMPLES)(worker)
+
+
+def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None) -> tuple[str, int] | None:
+    if given is None:
+        return None
+    host, _, port = given.rpartition(":")
+    if not (host and port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) < 1 << 16):
+        raise click.BadParameter(f"{given!r} is not HOST:PORT")
+    return host.strip("[]"), int(port)
+
+
+@click.option(
+    "--config", "file", type=click.Path(path_type=Path, dir_okay=False),
+    help="File with destinations (TOML): see docs/operations/workers.md. It is read every second.",
+)  # fmt: skip
+@click.option(
+    "--database", "databases", multiple=True, metavar="[NAME=]URL",
+    help="A database as a destination. NAME is `default` if left out. May be repeated.",
+)  # fmt: skip
+@click.option(
+    "--cluster", "clusters", multiple=True, metavar="[NAME=]HOST:PORT[,...]",
+    help="Another cluster, without rights, as a destination. May be repeated.",
+)  # fmt: skip
+@click.option(
+    "--http", "--http-address", metavar="ADDRESS", callback=_address,
+    help="Address of /metrics, /healthz and /readyz. Default: 127.0.0.1:7600, if it is free.",
+)  # fmt: skip
+@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Default: text.")
+@endpoints_option
+def worker(
+    options: Options,
+    file: Path | None,
+    databases: tuple[str, ...],
+    clusters: tuple[str, ...],
+    http: tuple[str, int] | None,
+    log_format: str,
+) -> None:
+    """Runs jobs, such as write-behind, until SIGTERM or Ctrl-C.
+
+    Start any number of workers. Each job runs on one that has its destination, and moves to another if that
+    one stops. A worker needs the right admin on the namespaces of its jobs.
+    """
+    if options.is_shell:
+        raise click.UsageError("a worker needs a process of its own: run it outside of the shell")
+    if any(importlib.util.find_spec(name) is None for name in MODULES):
+        raise CommandError(f"the worker is not installed: {install_command('worker')}")
+    from holdfast._shared import logs
+    from holdfast_worker.config import Config, ConfigError, flag_table
+    from holdfast_worker.main import run_until_signal
+    from holdfast_worker.worker import WorkerProcess
+
+    if any(map(has_secret, databases)):
+        note("warning: other users of this machine can see a password in --database: use --config")
+    flags = [flag_table("url", each) for each in databases] + [
+        flag_table("endpoints", each) for each in clusters
+    ]
+    connect = partial(options.connect, options.endpoints, timeout_s=options.timeout_s, **options.credentials)
+    try:
+        config = Config(file, flags)
+        logs.set_up("info", log_format, process="worker", hide=config.hide)
+        run(run_until_signal(WorkerProcess(config, connect), http))
+    except ConfigError as problem:
+        raise CommandError(str(problem)) from None

@@ -1,0 +1,196 @@
+"""Reads the worker's destinations from its configuration file and its flags.
+
+Invariant: no error shows the value of a setting that may be a secret.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+import msgspec
+from holdfast import HoldfastError, Tls
+from holdfast._redaction import HIDDEN, redact
+from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
+from holdfast._shared.text_files import read_text
+from holdfast.keys import NAMESPACE
+
+from holdfast_worker.destinations import Cluster, Database, Destination
+from holdfast_worker.records import DEFAULT_DESTINATION
+
+SHORT_SECRET: Final = 8
+"""A shorter one is hidden only where it is a whole word, or messages would become unreadable."""
+_NAMED: Final = re.compile(r"([^:/=]*)=(.*)", re.DOTALL)
+_SECRET_FORMS: Final = ("", "_file", "_env")
+_TLS_KEYS: Final = tuple(f"tls_{field}" for field in Tls._fields)
+_DATABASE_KEYS: Final = tuple(name + form for name in ("url", "password") for form in _SECRET_FORMS)
+_CLUSTER_KEYS: Final = ("endpoints", *_TLS_KEYS, *("token" + form for form in _SECRET_FORMS))
+
+
+class ConfigError(Exception):
+    """The message names the setting and what is wrong with it."""
+
+
+class Binding(NamedTuple):
+    """A destination, and the namespaces whose jobs may use it. None: all."""
+
+    destination: Destination
+    namespaces: tuple[str, ...] | None = None
+
+
+def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
+    """The name and the settings that a flag's value [NAME=]ADDRESS stands for. key: url or endpoints."""
+    named = _NAMED.fullmatch(given)
+    return (named[1], {key: named[2]}) if named else (DEFAULT_DESTINATION, {key: given})
+
+
+class Config:
+    """The destinations, and the secrets that must not leave this process."""
+
+    def __init__(self, file: Path | None = None, flags: Iterable[tuple[str, dict[str, Any]]] = ()) -> None:
+        """flags: results of `flag_table`. Raises ConfigError."""
+        self._file, self._flags = file, tuple(flags)
+        self._pipes: dict[Path, str] = {}
+        self._secrets: set[str] = set()
+        self.bindings: dict[str, Binding] = {}
+        self.reload()
+
+    def reload(self) -> None:
+        """Reads the file and the files of secrets again. Raises ConfigError, and then changes nothing."""
+        tables = [(name, table, Path.cwd()) for name, table in self._flags]
+        if self._file is not None:
+            folder = self._file.absolute().parent
+            tables += [(name, table, folder) for name, table in self._tables(self._file).items()]
+        bindings: dict[str, Binding] = {}
+        for name, table, folder in tables:
+            try:
+                if not NAMESPACE.match(name):
+                    raise ConfigError("its name must be 1 to 64 of a-z, 0-9, '.', '_' and '-'")  # noqa: TRY301
+                if name in bindings:
+                    raise ConfigError("it is defined twice: give each its own name, as in NAME=URL")  # noqa: TRY301
+                bindings[name] = self._binding(table, folder)
+            except (ConfigError, HoldfastError) as problem:
+                why = problem.message if isinstance(problem, HoldfastError) else problem
+                raise ConfigError(self.hide(f"destination {name[:80]!r}: {why}")) from None
+        self.bindings = bindings
+
+    def hide(self, text: str) -> str:
+        """The text without any secret that this process has read, or that has the form of one."""
+        for secret in sorted(self._secrets, key=len, reverse=True):
+            pattern = re.escape(secret)
+            text = re.sub(rf"(?<!\w){pattern}(?!\w)" if len(secret) < SHORT_SECRET else pattern, HIDDEN, text)
+        return redact(text, guess=False)
+
+    def _tables(self, file: Path) -> dict[str, dict[str, Any]]:
+        try:
+            document = tomllib.loads(self._read(file))
+            if unknown := document.keys() - {"destinations"}:
+                raise ConfigError(
+                    f"{file}: unknown setting {min(unknown)[:80]!r}: it has only [destinations.NAME]"
+                )
+            return msgspec.convert(document.get("destinations", {}), dict[str, dict[str, Any]])
+        except (tomllib.TOMLDecodeError, RecursionError) as problem:
+            raise ConfigError(f"{file} is not TOML: {problem}") from None
+        except msgspec.ValidationError:
+            raise ConfigError(f"{file}: each destination must be a table [destinations.NAME]") from None
+
+    def _binding(self, table: dict[str, Any], folder: Path) -> Binding:
+        settings = dict(table)
+        namespaces = settings.pop("namespaces", None)
+        is_list = isinstance(namespaces, list) and all(
+            isinstance(n, str) and NAMESPACE.match(n) for n in namespaces
+        )
+        if namespaces is not None and not is_list:
+            raise ConfigError(
+                'namespaces must be a list of names, such as ["shop"]; leave it out to permit all'
+            )
+        known = _CLUSTER_KEYS if "endpoints" in settings else _DATABASE_KEYS
+        for key, value in settings.items():
+            if key not in known:
+                raise ConfigError(
+                    f"unknown setting {key[:80]!r}: a database has {', '.join(_DATABASE_KEYS)}; a cluster has"
+                    f" {', '.join(_CLUSTER_KEYS)}; both may have namespaces"
+                )
+            if not isinstance(value, str) or not value:
+                raise ConfigError(f"{key} must be text, and not empty")
+        read = self._cluster if "endpoints" in settings else self._database
+        return Binding(read(settings, folder), None if namespaces is None else tuple(namespaces))
+
+    def _database(self, settings: dict[str, str], folder: Path) -> Database:
+        from sqlalchemy import exc, make_url  # 20 MB, which a worker without databases does not need
+
+        if not (text := self._secret(settings, "url", folder)):
+            raise ConfigError("give url, url_file or url_env for a database, or endpoints for a cluster")
+        try:
+            url = make_url(text.strip())
+        except (exc.ArgumentError, ValueError):
+            examples = "postgresql://USER@HOST/DATABASE or sqlite:///FILE"
+            raise ConfigError(f"its URL must have a form such as {examples}") from None
+        if "@" in (url.host or ""):
+            raise ConfigError("its URL has two @: write the one in the password as %40, or use password_file")
+        if password := self._secret(settings, "password", folder):
+            url = url.set(password=password)
+            if url.username is None:
+                raise ConfigError(
+                    "it has a password, so its URL needs a user: postgresql://USER@HOST/DATABASE"
+                )
+        self._remember(url.password, *url.normalized_query.get("password", ()))
+        if url.get_backend_name() == "sqlite":
+            if url.database in {None, "", ":memory:"} or url.query.get("mode") == "memory":
+                raise ConfigError("a database in memory would lose every write: name a file, sqlite:///FILE")
+            if "uri" not in url.query:
+                url = url.set(database=str(folder / Path(str(url.database)).expanduser()))
+        return Database(url.render_as_string(hide_password=False))
+
+    def _cluster(self, settings: dict[str, str], folder: Path) -> Cluster:
+        endpoints = settings["endpoints"]
+        parse_endpoints(endpoints)
+        ca, cert, key = (folder / settings[name] if name in settings else None for name in _TLS_KEYS[:3])
+        given = Tls(ca, cert, key, settings.get("tls_server_name"))
+        tls = given if any(given) else "s://" in endpoints.lower()
+        token = self._secret(settings, "token", folder).strip()
+        self._remember(token)
+        find_token(token, has_tls=find_credentials(tls, endpoints) is not None)
+        return Cluster(endpoints, tls, token)
+
+    def _secret(self, settings: dict[str, str], name: str, folder: Path) -> str:
+        """The value of NAME, NAME_file or NAME_env. Empty: none of them is given."""
+        given = [name + form for form in _SECRET_FORMS if name + form in settings]
+        if len(given) > 1:
+            raise ConfigError(f"give only one of {' and '.join(given)}")
+        if not given or given[0] == name:
+            return settings.get(name, "")
+        key, source = given[0], settings[given[0]]
+        value = (
+            self._read(folder / source).rstrip("\r\n") if key.endswith("_file") else os.environ.get(source)
+        )
+        if not value:
+            is_name = key.endswith("_file") or re.fullmatch(
+                "[A-Z_][A-Z0-9_]*", source
+            )  # and not the secret itself
+            shown = source if is_name else "the variable that it names"
+            raise ConfigError(f"{key}: {shown} is {'not set' if value is None else 'empty'}")
+        return value
+
+    def _remember(self, *secrets: str | None) -> None:
+        for secret in filter(None, secrets):
+            self._secrets |= {secret, quote(secret, safe=""), quote(secret, safe=" +"), repr(secret)[1:-1]}
+
+    def _read(self, file: Path) -> str:
+        """A pipe is read only once."""
+        if file in self._pipes:
+            return self._pipes[file]
+        try:
+            text = read_text(file)
+        except OSError as problem:
+            raise ConfigError(f"cannot read {file}: {problem.strerror}") from None
+        except ValueError as problem:
+            raise ConfigError(f"cannot read {file}: {problem}") from None
+        if not file.is_file():
+            self._pipes[file] = text
+        return text

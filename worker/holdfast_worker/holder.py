@@ -1,0 +1,255 @@
+"""Holds one job: takes its lease, calls its kind again after each failure, and publishes its status.
+
+Invariants:
+- Status and state are written only in transactions that compare the lease.
+- The lease is released only after the kind's call has ended. So a paused job without a lease does nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import logging
+import random
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from holdfast import Compare, HoldfastError, Step
+from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATES, STATUSES
+from holdfast.patterns._locks.leases import Lease
+
+from holdfast_worker.destinations import Destination
+from holdfast_worker.kinds import KINDS
+from holdfast_worker.records import Progress, Status, now_ms
+from holdfast_worker.run import RetryError, Run, StoppedError
+from holdfast_worker.store import Entry, Jobs, decoded
+
+if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
+    from holdfast.client import Client
+
+LEASE_MS: Final = 5000
+TICK_S: Final = 0.1
+"""How soon a lost lease or a new phase is noticed."""
+PUBLISH_S: Final = 1.0
+"""Between writes of a status whose phase has not changed."""
+SILENT_S: Final = 5.0
+"""After so long without a report, the lag counts as growing."""
+PAUSE_FIRST_S, PAUSE_LAST_S = 0.25, 5.0
+PROBLEM_CHARS_MAX: Final = 1000
+STATE_BYTES_MAX: Final = 512 << 10
+
+log = logging.getLogger(__name__)
+
+
+class Holder:
+    """One definition of a job on this worker.
+
+    Attributes:
+        phase: as in `Status`. Empty until the lease is taken.
+        failures: how many calls of the kind have failed.
+    """
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        entry: Entry,
+        destination: Destination | None,
+        *,
+        worker: str,
+        connect: Callable[..., AbstractAsyncContextManager[Client]],
+        hide: Callable[[str], str],
+    ) -> None:
+        self.job, self.revision, self.destination = entry.job, entry.revision, destination
+        self.phase = self.problem = ""
+        self.failures = 0
+        self._client, self._worker, self._connect, self._hide = jobs.client, worker, connect, hide
+        self._lease: Lease
+        self._run: Run | None = None
+        self._earlier_items = 0
+        self._progress, self._reported_at = Progress(), 0.0
+        self._since_ms = now_ms()
+        self._published: Status | None = None
+        self._leaving = asyncio.Event()
+
+    @property
+    def items(self) -> int:
+        """How many the job has delivered under this lease."""
+        return self._earlier_items + (self._run.items if self._run else 0)
+
+    @property
+    def progress(self) -> Progress:
+        """The latest report, without figures that have become wrong since."""
+        lag_s, silent_s = self._progress.lag_s, time.monotonic() - self._reported_at
+        if lag_s is not None and silent_s > SILENT_S:
+            lag_s = round(lag_s + silent_s)
+        doing = self._hide(self._progress.doing)
+        return msgspec.structs.replace(
+            self._progress, doing=doing, lag_s=lag_s if self.phase == "running" else None
+        )
+
+    def leave(self, why: str) -> None:
+        """Makes `hold` cancel the job, release it and return."""
+        if self.phase and not self._leaving.is_set():
+            log.info("job.leaving job=%s why=%r", self.job.path, why)
+        self._leaving.set()
+
+    async def hold(self, after_s: float) -> None:
+        """Runs the job, unless another worker is quicker, until it or its lease ends, or until `leave`."""
+        await self._rest(after_s)
+        if self._leaving.is_set() or not await self._claim():
+            return
+        self._enter("starting")
+        working, publishing = asyncio.create_task(self._work()), asyncio.create_task(self._keep_publishing())
+        try:
+            while not working.done() and not self._leaving.is_set():
+                await asyncio.wait([working], timeout=TICK_S)
+                self._take_report()
+                if not self._lease.is_held:
+                    self.leave("its lease has ended: this worker or the cluster was too slow")
+        finally:
+            self._leaving.set()
+            working.cancel()
+            await asyncio.wait([working])
+            publishing.cancel()
+            await asyncio.wait([publishing])
+            await self._release()
+
+    # ---- the lease ----
+
+    async def _claim(self) -> bool:
+        path, client = self.job.path, self._client
+        sent_ms = client._backend.clock_ms()
+        value = msgspec.json.encode({"name": self._worker})
+        claim = await client.txn(
+            [Compare.revision(DEFINITIONS + path, self.revision), Compare.absent(LEASES + path)],
+            [Step.put(LEASES + path, value, ttl_ms=LEASE_MS), Step.get(STATUSES + path)],
+        )
+        if not claim:
+            return False
+        self._lease = Lease(client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms)
+        status = decoded(claim.results[1].value, Status)
+        if Entry(self.job, self.revision, status).phase != "waiting":  # it has ended since this worker looked
+            await self._release()
+            return False
+        self._progress = status.progress if status else Progress()
+        return True
+
+    async def _release(self) -> None:
+        self._lease._keeper.cancel()
+        with contextlib.suppress(
+            HoldfastError
+        ):  # the lease expires, and the next holder finds the job's state
+            if self.phase:
+                await self._publish()
+            await self._client.txn([self._lease.fence], [Step.delete(LEASES + self.job.path)])
+
+    async def _save(self, state: dict[str, Any]) -> None:
+        value = msgspec.json.encode(state)
+        if len(value) > STATE_BYTES_MAX:
+            raise StoppedError(f"its state has {len(value)} bytes; the limit is {STATE_BYTES_MAX}")
+        if not await self._client.txn([self._lease.fence], [Step.put(STATES + self.job.path, value)]):
+            self.leave("its lease has ended")
+            raise RetryError("this worker no longer holds the job")
+
+    # ---- the kind ----
+
+    async def _work(self) -> None:
+        pause_s = PAUSE_FIRST_S
+        while True:
+            try:
+                await self._attempt()
+                failure = None
+            except (Exception, asyncio.CancelledError, BaseExceptionGroup) as problem:  # noqa: BLE001 - see `_fail`
+                failure = _cause(problem)
+            has_worked = self._end_run()
+            if self._leaving.is_set():
+                return
+            if failure is None or isinstance(failure, StoppedError):
+                self._enter("stopped" if failure else "done", str(failure or ""))
+                return
+            self._fail(failure)
+            pause_s = PAUSE_FIRST_S if has_worked else min(2 * pause_s, PAUSE_LAST_S)
+            await self._rest(pause_s * random.uniform(0.75, 1))
+
+    async def _attempt(self) -> None:
+        # An import can take longer than a lease has left.
+        kind = await asyncio.to_thread(importlib.import_module, KINDS[self.job.kind].module)
+        saved = (await self._client.get(STATES + self.job.path)).value
+        state = {} if saved is None else decoded(saved, dict[str, Any])
+        if state is None:
+            raise StoppedError("its saved state is no JSON object. Delete the job and create it again")
+        # Its own connections, so that its pages hold up neither leases nor other jobs.
+        async with self._connect(namespace=self.job.namespace, name=f"job {self.job.path}") as client:
+            self._run = Run(self.job, client, self.destination, state, self._save)
+            await kind.work(self._run)
+
+    def _end_run(self) -> bool:
+        """Returns whether the call has reported."""
+        self._take_report()
+        self._earlier_items, run, self._run = self.items, self._run, None
+        return run is not None and run.progress is not None
+
+    def _fail(self, failure: BaseException) -> None:
+        """Whatever a kind raises concerns only its own job."""
+        self.failures += 1
+        if isinstance(failure, RetryError | HoldfastError):
+            self._enter("retrying", str(failure))
+        else:
+            self._enter("retrying", f"{type(failure).__name__}: {failure}", failure)
+
+    async def _rest(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._leaving.wait(), seconds)
+
+    # ---- the status ----
+
+    def _take_report(self) -> None:
+        report = self._run.progress if self._run else None
+        if report is not None and report is not self._progress:
+            self._progress, self._reported_at = report, time.monotonic()
+            self._enter("running")
+
+    def _enter(self, phase: str, problem: str = "", unexpected: BaseException | None = None) -> None:
+        problem = self._hide(problem).encode(errors="replace").decode()[:PROBLEM_CHARS_MAX]
+        if phase != self.phase:
+            self._since_ms = now_ms()
+        elif problem == self.problem:
+            return
+        self.phase, self.problem = phase, problem
+        if problem:
+            log.warning("job.%s job=%s problem=%r", phase, self.job.path, problem, exc_info=unexpected)
+        else:
+            log.info("job.%s job=%s", phase, self.job.path)
+
+    async def _keep_publishing(self) -> None:
+        due_at = 0.0
+        while True:
+            if self._published is None or self._published.phase != self.phase or time.monotonic() >= due_at:
+                with contextlib.suppress(HoldfastError):  # the worker says when the cluster does not answer
+                    await self._publish()
+                due_at = time.monotonic() + PUBLISH_S
+            await asyncio.sleep(TICK_S)
+
+    async def _publish(self) -> None:
+        """Writes the status if it has changed."""
+        status = Status(
+            phase=self.phase, generation=self.job.generation, worker=self._worker, since_ms=self._since_ms,
+            updated_ms=0, problem=self.problem, progress=self.progress,
+        )  # fmt: skip
+        if status == self._published:
+            return
+        value = msgspec.json.encode(msgspec.structs.replace(status, updated_ms=now_ms()), enc_hook=str)
+        await self._client.txn([self._lease.fence], [Step.put(STATUSES + self.job.path, value)])
+        self._published = status
+
+
+def _cause(problem: BaseException) -> BaseException:
+    """The exception that counts, also if a kind's task group has wrapped it."""
+    while isinstance(problem, BaseExceptionGroup):
+        problem = (problem.subgroup(StoppedError) or problem).exceptions[0]
+    return problem

@@ -1,0 +1,56 @@
+"""The life of a worker's process: its HTTP port, and how signals end it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+from typing import Final
+
+from holdfast_worker import monitoring
+from holdfast_worker.config import ConfigError
+from holdfast_worker.worker import WorkerProcess
+
+DEFAULT_HTTP: Final = ("127.0.0.1", 7600)
+STOP_S: Final = 15.0
+
+log = logging.getLogger(__name__)
+
+
+async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) -> None:
+    """Raises ConfigError or HoldfastError if it cannot start. http: None for the default, if that is free."""
+    logging.getLogger("holdfast").setLevel(logging.WARNING)  # each attempt of a job connects
+    host, port = http or DEFAULT_HTTP
+    with contextlib.ExitStack() as stack:
+        try:
+            stack.callback(monitoring.serve(worker, host, port).stop)
+        except OSError as problem:
+            text = (
+                f"cannot serve health and metrics on {host}:{port}: {problem.strerror}; choose another --http"
+            )
+            if http:
+                raise ConfigError(text) from None
+            log.warning("worker.no_http problem=%r", text)
+        loop, running = asyncio.get_running_loop(), asyncio.create_task(worker.run())
+
+        def stop() -> None:
+            if running.cancelling():
+                _abandon(worker)
+            log.info("worker.stopping")
+            running.cancel()
+            loop.call_later(STOP_S, _abandon, worker)
+
+        for number in (signal.SIGINT, signal.SIGTERM):
+            loop.add_signal_handler(number, stop)
+        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # it reads its configuration all the time
+        await asyncio.wait([running])
+        if not running.cancelled():
+            running.result()
+
+
+def _abandon(worker: WorkerProcess) -> None:
+    """Python would wait for threads that hang. The leases expire, as after a kill."""
+    log.error("worker.abandons jobs=%s", ",".join(worker.holders) or "none")
+    os._exit(1)

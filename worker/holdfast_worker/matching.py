@@ -1,0 +1,50 @@
+"""Which worker can run which job. Workers decide by it, and the command line explains by it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_worker.kinds import KINDS
+from holdfast_worker.records import Job, Worker
+
+
+def obstacle(job: Job, worker: Worker) -> str:
+    """Why the worker cannot run the job, to follow its name in a sentence. Empty: it can."""
+    if worker.namespaces is not None and job.namespace not in worker.namespaces:
+        return f"lacks the right admin on namespace {job.namespace}"
+    if job.kind not in worker.kinds:
+        return f"does not know the kind {job.kind[:80]!r}: upgrade it"
+    if job.format > worker.kinds[job.kind]:
+        return f"knows {job.kind} jobs up to format {worker.kinds[job.kind]}, not {job.format}: upgrade it"
+    needed = KINDS[job.kind].destination if job.kind in KINDS else ""
+    return _destination_obstacle(job, worker, needed) if job.destination or needed else ""
+
+
+def _destination_obstacle(job: Job, worker: Worker, needed: str) -> str:
+    name, offer = job.destination[:80], worker.destinations.get(job.destination)
+    if offer is None:
+        known = ", ".join(sorted(worker.destinations)) or "none"
+        return f"has no destination {name!r} (it has: {known}): add it to its configuration"
+    if needed and offer.type != needed:
+        return f"has a {offer.type} as destination {name!r}, and the job needs a {needed}"
+    if offer.namespaces is not None and job.namespace not in offer.namespaces:
+        return (
+            f"does not permit namespace {job.namespace} to use destination {name!r}: add it to `namespaces`"
+        )
+    return ""
+
+
+def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
+    """Why none of the workers takes the job. Empty: one of them can."""
+    if not workers:
+        flag = {"database": "--database", "cluster": "--cluster"}.get(
+            KINDS[job.kind].destination if job.kind in KINDS else ""
+        )
+        example = (
+            f" {flag} {job.destination}={'URL' if flag == '--database' else 'HOST:PORT'}" if flag else ""
+        )
+        return f"no worker is running: start one with `holdfast worker{example}`"
+    by_obstacle = {obstacle(job, worker): worker.name for worker in workers}
+    if "" in by_obstacle:
+        return ""
+    return "no worker can run it: " + "; ".join(f"{name} {why}" for why, name in by_obstacle.items())

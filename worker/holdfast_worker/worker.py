@@ -1,0 +1,205 @@
+"""The worker: looks for jobs that nobody holds and that it can run, and gives each a `Holder`.
+
+It polls, because that needs no special case for a restore, a recovery or a change of its rights.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import socket
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import holdfast
+import msgspec
+from holdfast import ClientUnusableError, HoldfastError, InvalidError, UnauthenticatedError
+from holdfast._shared.job_keys import WORKERS
+
+from holdfast_worker.config import Config, ConfigError
+from holdfast_worker.destinations import Destination
+from holdfast_worker.holder import LEASE_MS, Holder
+from holdfast_worker.kinds import KINDS
+from holdfast_worker.matching import obstacle
+from holdfast_worker.records import Job, Offer, Worker
+from holdfast_worker.store import Entry, Jobs
+
+if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
+    from holdfast.client import Client
+
+POLL_S: Final = 0.5
+POLL_S_PER_JOB: Final = 0.0005
+"""Thousands of ended jobs make the worker slower, not busy."""
+ANNOUNCE_S: Final = 1.0
+"""Between the times at which it reads its configuration and its rights, and says that it runs."""
+YIELD_S, YIELD_S_MAX = 0.3, 1.0
+"""For each job that it holds, it lets other workers go first."""
+RECONNECT_S: Final = 30.0
+
+log = logging.getLogger(__name__)
+
+
+class WorkerProcess:
+    """See the module docstring.
+
+    Attributes:
+        holders: by the paths of their jobs.
+        problem: why it cannot take jobs. Empty: it can.
+        config_problem: why it still uses an earlier configuration.
+    """
+
+    def __init__(self, config: Config, connect: Callable[..., AbstractAsyncContextManager[Client]]) -> None:
+        """connect: `holdfast.connect` with the endpoints and credentials of its cluster."""
+        self.name = f"{socket.gethostname()}:{os.getpid()}"
+        self.holders: dict[str, Holder] = {}
+        self.problem, self.config_problem = "it is starting", ""
+        self._config, self._connect = config, connect
+        self._key = WORKERS + secrets.token_hex(8)
+        self._me = Worker(name=self.name, version=holdfast.__version__)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._left_alone: dict[str, str] = {}
+        self._look_again = asyncio.Event()
+
+    async def run(self) -> None:
+        """Works until it is cancelled, and then releases its jobs.
+
+        Raises HoldfastError if its settings or credentials are wrong from the start. It outlasts all else.
+        """
+        has_connected = False
+        while True:
+            try:
+                async with self._connect(name=f"worker {self.name}") as client:
+                    has_connected = True
+                    await self._serve(Jobs(client))
+            except HoldfastError as problem:
+                if isinstance(problem, InvalidError | UnauthenticatedError) and not has_connected:
+                    raise
+                self._set_problem(str(problem))
+            await asyncio.sleep(POLL_S)
+
+    async def _serve(self, jobs: Jobs) -> None:
+        """Raises HoldfastError if a new client may do better."""
+        answered_at, announce_at = time.monotonic(), 0.0
+        try:
+            while True:
+                entries: list[Entry] = []
+                try:
+                    if time.monotonic() >= announce_at:
+                        await self._announce(jobs)
+                        announce_at = time.monotonic() + ANNOUNCE_S
+                    entries = await jobs.entries_of(self._me.namespaces)
+                    self._follow(jobs, entries)
+                    answered_at = time.monotonic()
+                except HoldfastError as problem:
+                    if (
+                        isinstance(problem, ClientUnusableError)
+                        or time.monotonic() > answered_at + RECONNECT_S
+                    ):
+                        raise
+                    self._set_problem(str(problem))
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S + POLL_S_PER_JOB * len(entries)):
+                        await self._look_again.wait()
+                self._look_again.clear()
+        finally:
+            for holder in self.holders.values():
+                holder.leave("the worker stops or connects again")
+            await asyncio.gather(*self._tasks)
+            with contextlib.suppress(HoldfastError):
+                await jobs.client.delete(self._key, timeout_s=1)
+
+    async def _announce(self, jobs: Jobs) -> None:
+        self._reload()
+        self._me = msgspec.structs.replace(
+            self._me,
+            kinds={name: kind.format for name, kind in KINDS.items()},
+            destinations={
+                name: Offer(type=binding.destination.type, namespaces=binding.namespaces)
+                for name, binding in self._config.bindings.items()
+            },
+            namespaces=await jobs.namespaces(),
+        )
+        if self._me.namespaces == ():
+            self._set_problem("its user lacks the right admin on any namespace, so it can run no job")
+            return
+        if self.problem:
+            await jobs.create_namespace()
+        try:
+            await jobs.client.put(self._key, msgspec.json.encode(self._me), ttl_ms=LEASE_MS)
+            self._set_problem("")
+        except HoldfastError as problem:  # the jobs that it holds go on, and may make room
+            self._set_problem(str(problem))
+
+    def _reload(self) -> None:
+        try:
+            self._config.reload()
+            self.config_problem = ""
+        except ConfigError as problem:
+            if str(problem) != self.config_problem:
+                log.warning("worker.keeps_earlier_configuration problem=%r", str(problem))
+            self.config_problem = str(problem)
+
+    def _set_problem(self, problem: str) -> None:
+        if problem and problem != self.problem:
+            log.warning("worker.not_ready problem=%r", problem)
+        elif problem != self.problem:
+            log.info(
+                "worker.ready name=%s destinations=%s", self.name, ",".join(self._me.destinations) or "none"
+            )
+        self.problem = problem
+
+    def _follow(self, jobs: Jobs, entries: list[Entry]) -> None:
+        """Leaves the jobs that have changed, and tries to take those that wait."""
+        revisions = {entry.job.path: entry.revision for entry in entries}
+        for path, holder in self.holders.items():
+            if revisions.get(path) != holder.revision:
+                holder.leave("it was paused, changed or deleted")
+            elif obstacle(holder.job, self._me) or self._destination(holder.job) != holder.destination:
+                holder.leave("its destination was changed")
+        left_alone = {}
+        for entry in entries:
+            path = entry.job.path
+            if entry.phase != "waiting" or path in self.holders:
+                continue
+            why = f"cannot read it: {entry.flaw}" if entry.flaw else obstacle(entry.job, self._me)
+            if not why:
+                self._start(jobs, entry)
+                continue
+            left_alone[path] = why
+            if self._left_alone.get(path) != why:
+                log.warning("job.left_alone job=%r why=%r", path, f"this worker {why}")
+        self._left_alone = left_alone
+
+    def _destination(self, job: Job) -> Destination | None:
+        binding = self._config.bindings.get(job.destination)
+        return binding.destination if binding else None
+
+    def _start(self, jobs: Jobs, entry: Entry) -> None:
+        holder = Holder(
+            jobs, entry, self._destination(entry.job), worker=self.name, connect=self._connect,
+            hide=self._config.hide,
+        )  # fmt: skip
+        after_s = min(YIELD_S * len(self.holders), YIELD_S_MAX)
+        self.holders[entry.job.path] = holder
+        task = asyncio.create_task(self._hold(holder, after_s))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _hold(self, holder: Holder, after_s: float) -> None:
+        try:
+            await holder.hold(after_s)
+        except HoldfastError as problem:
+            log.warning("job.not_taken job=%s problem=%r", holder.job.path, str(problem))
+        except Exception:
+            log.exception("job.failed job=%s", holder.job.path)
+        else:
+            if holder.phase:
+                self._look_again.set()
+        finally:
+            del self.holders[holder.job.path]
