@@ -156,6 +156,14 @@ class NodeParts:
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
         self._follow_callers()
         self._connect_tenants()
+        self._core.metadata_listeners.add(self._follow_consumers)
+        self._gate.listeners.add(self._cache.tell_stored)
+        self._follow_consumers()
+
+    def _follow_consumers(self) -> None:
+        spaces = self._core.namespaces.values()
+        stored = [(space.name, each.prefix) for space in spaces for each in space.consumers if each.stores]
+        self._cache.follow_consumers(tuple(stored))
 
     def _connect_tenants(self) -> None:
         """Keeps their counters and limits up to date, and lets them report their use."""

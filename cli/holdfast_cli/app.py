@@ -34,6 +34,7 @@ from holdfast_cli.commands import (
     cluster_options,
     note,
 )
+from holdfast_cli.consumers import command as consumer
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
 from holdfast_cli.devices import simulate
@@ -65,6 +66,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "certs": (certs, "Makes and revokes certificates for TLS."),
     "cluster": (cluster, "Shows and checks the whole cluster."),
     "completion": (completion, "Prints the completion script for a shell."),
+    "consumer": (consumer, "Keeps the changes of a namespace until they are confirmed."),
     "context": (context, "Manages contexts: names for clusters."),
     "del": (delete, "Deletes a key or a range of keys."),
     "dev": (dev, "Runs a cluster on this machine until Ctrl-C."),

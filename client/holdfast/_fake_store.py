@@ -176,7 +176,7 @@ class FakeStore:
         for branch in ("then", "otherwise"):
             for index, step in enumerate(getattr(txn, branch)):
                 _check_bounds(step.increment, f"txn.{branch}[{index}].increment")
-        result.txn.succeeded = all(self._holds(compare) for compare in txn.compares)
+        result.txn.succeeded = all(self.holds(compare) for compare in txn.compares)
         branch, after = "then" if result.txn.succeeded else "otherwise", dict[bytes, Record | None]()
         for index, step in enumerate(getattr(txn, branch)):
             try:
@@ -188,7 +188,8 @@ class FakeStore:
             raise _invalid("txn", f"the answer would have {size} bytes, and {ANSWER_BYTES_MAX} are allowed")
         self._commit(after, result, now_ms)
 
-    def _holds(self, compare: Any) -> bool:
+    def holds(self, compare: Any) -> bool:
+        """Whether a condition of a transaction holds now."""
         record = self.keys.get(compare.key)
         if compare.WhichOneof("test") == "exists":
             return bool(compare.exists) == (record is not None)

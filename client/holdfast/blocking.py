@@ -97,7 +97,7 @@ class BlockingClient(Adapter[Client]):
     get_many = blocking(Client.get_many)
     put_many = blocking(Client.put_many)
     delete = _single(Client.delete)
-    remove = _single(Client.remove)
+    remove = blocking(Client.remove)
     compare_and_set = _single(Client.compare_and_set)
     increment = _single(Client.increment)
     touch = _single(Client.touch)

@@ -249,7 +249,10 @@ class Client:
     ) -> DeleteResult:
         """As `delete`, and write-behind deletes the key's row, also if the key is not in the cluster."""
         check_put_conditions(if_revision, False, False)
-        result = await self._write(key, wire.delete(if_revision, False, removes=True), timeout_s)
+        self._home.check()
+        await self._backend.wait_for_cluster(self._timeout(timeout_s))
+        kind = wire.delete(if_revision, False, removes=self._backend.has_queues)
+        result = await self._write(key, kind, timeout_s)
         return DeleteResult(result.revision, result.deleted, None)
 
     async def compare_and_set(

@@ -41,6 +41,8 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import Compare, Step, key_bytes
 from holdfast.blocking import BlockingClient
+from holdfast.changes import ChangeQueues
+from holdfast.changes._fake import FakeChanges
 from holdfast.client import Client
 from holdfast.devices import Devices
 from holdfast.devices._fake import FakeDevices
@@ -66,6 +68,7 @@ METHODS: Final = (
     "touch",
     "scan",
     "txn",
+    *(f"changes.{name}" for name in ("create", "list", "drop", "take", "confirm", "wait")),
     *(f"devices.{name}" for name in vars(Devices) if not name.startswith("_")),
 )
 
@@ -80,6 +83,8 @@ class Injection(NamedTuple):
 class FakeBackend:
     """Executes the operations of a `FakeClient` on a `FakeStore`."""
 
+    has_queues = True
+
     def __init__(self, now_ms: int, namespace: str, *, evicts: bool = False) -> None:
         self._namespace = namespace
         self.is_evicting = evicts
@@ -90,6 +95,7 @@ class FakeBackend:
         self.created_ms: dict[bytes, int] = {}  # of the latest document of each device
         self.injections: dict[str, deque[Injection]] = {method: deque() for method in METHODS}
         self.watches = FakeWatches(self.store)
+        self.queues = FakeChanges(self, namespace)
         self.closed = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._heard_ms = {False: -math.inf, True: -math.inf}
@@ -115,7 +121,7 @@ class FakeBackend:
     async def _carry_out(self, namespace: str, operation: wire.OperationMessage, level: int) -> Answer:
         await asyncio.sleep(0)  # operations submitted together are concurrent, as in the real client
         with self.calling(_method(operation)):
-            result = self.store.apply(operation, self.now_ms)
+            result = self.queues.apply(operation, self.now_ms)
         self._heard_ms[not level] = elapsed_ms()
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
@@ -167,6 +173,14 @@ class FakeBackend:
         del group, within_s
         return False
 
+    async def wait_for_cluster(self, timeout_s: float | None) -> None:
+        """See `Session.wait_for_cluster`."""
+
+    def stored_prefixes(self, namespace: str) -> tuple[bytes, ...]:
+        """See `Session.stored_prefixes`."""
+        del namespace
+        return self.queues.stored_prefixes
+
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """See `Session.evicts`."""
         del namespace, timeout_s
@@ -199,7 +213,7 @@ class FakeWatches:
         self._store = store
         self._parts: list[WatchPart] = []
         self.compacted_below = 0
-        self.waiting: list[asyncio.Future[None]] = []  # watches of devices, for any change
+        self.waiting: list[asyncio.Future[None]] = []  # of devices and consumers, for any change
 
     def start(self, watch: Watch) -> None:
         """Starts at the caller's point, with a snapshot, or with the next change."""
@@ -294,6 +308,11 @@ class FakeClient(Client):
         """As `Client.devices`."""
         return Devices(self, FakeDevices(self.backend))
 
+    @property
+    def changes(self) -> ChangeQueues:
+        """As `Client.changes`. Its waits take real time."""
+        return ChangeQueues(self, self.backend.queues)
+
     def fail_next(
         self,
         method: str,
@@ -307,7 +326,8 @@ class FakeClient(Client):
             client.fail_next("put", Outcome.UNKNOWN, happened=True)  # only the answer is lost
 
         Args:
-            method: name of the method, such as "put" or "devices.sync". "scan" includes scan_page.
+            method: name of the method, such as "put" or "devices.sync". "scan" includes scan_page,
+                "delete" includes remove.
             failure: the error to raise; or a reason, which raises a refused error; or an outcome.
             happened: the write takes effect nevertheless. Requires an unknown outcome.
             times: the number of calls that fail.

@@ -1,20 +1,23 @@
-"""Eviction policies and limits during an upgrade from a release, and that release's programs after it."""
+"""Eviction policies, limits and caches in an upgrade from a release, and that release's programs after it."""
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
 
+import holdfast
 import pytest
+from holdfast.patterns import BlockingCached
 
 from tests.integration.command_line import WITHIN_S, Holdfast
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import all_connected, command
-from tests.release import released
+from tests.release import caching, released
 from tests.release.stored_cluster import lead, lead_all
 
 RELEASE = "b4bf8ea"
@@ -76,6 +79,12 @@ def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Upgrade]:
 
 
 @pytest.fixture(scope="module")
+def early_client(mixed: Upgrade) -> Iterator[holdfast.BlockingClient]:
+    with holdfast.connect_blocking(mixed.cluster.address(NEW), timeout_s=30) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
 def finalized(mixed: Upgrade) -> Upgrade:
     """The same cluster after the upgrade, so tests that use it come last."""
     mixed.replace(OLD)
@@ -105,6 +114,32 @@ def test_before_the_level_rises_the_default_is_clock_and_new_settings_fail(
         assert (f"{name}-{leader}" in mixed.evictions()) == (leader == OLD)
     assert set(mixed.evictions().values()) == {"clock"}
     verified(mixed.cluster)
+
+
+def test_caches_and_removals_work_before_the_level_rises(mixed: Upgrade, early_client: Any) -> None:
+    """With a leader of the release. Consumers are refused, with the cure."""
+    with closing(Placement(mixed.cluster)) as placement:
+        lead_all(placement, mixed.cluster.nodes[OLD])
+
+    assert caching.run(mixed.cluster.endpoints, "a", "read")["plain"] == ["a"]
+    assert caching.run(mixed.cluster.endpoints, "b", "read")["plain"] == ["a"]
+    assert early_client.remove("rows/17")
+    with pytest.raises(holdfast.InvalidError, match="holdfast cluster upgrade"):
+        early_client.changes.create("db")
+
+
+def test_no_cache_of_either_version_writes_to_a_table(finalized: Upgrade, early_client: Any) -> None:
+    """Today's client was connected before the level rose. The release's loads, but stores nothing."""
+    early_client.changes.create("db", stores=True)
+    rows = BlockingCached(early_client, prefix="new/", ttl=600, load=str, cache_timeout=30)
+    assert [rows.fetch(1).source for _ in range(2)] == ["loader", "cluster"]
+    old = released.run(
+        RELEASE, "tests.release.caching", finalized.cluster.endpoints, "c", "invalidate", "read"
+    )
+
+    assert json.loads(old)["plain"] == ["c"]
+    assert not early_client.changes.take("db").changes
+    early_client.changes.drop("db", discard=True)
 
 
 def test_existing_namespaces_keep_clock(finalized: Upgrade) -> None:

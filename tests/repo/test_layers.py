@@ -137,6 +137,7 @@ STOPS_AT = {
         "holdfast.watch",
         "holdfast._shared.documents.*",
         "holdfast.devices.*",
+        "holdfast.changes.*",
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",
         "holdfast._shared.network.channels",

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from holdfast._shared.cached_values import LOADING
+from holdfast._shared.retry import UNSTORED
 from holdfast.errors import Reason
 
 from holdfast_node.cache import operations
@@ -27,6 +29,10 @@ UNSTORED_RETRY_MS: Final = 50
 _STORING: Final = (PUT, COMPARE_AND_SET, INCREMENT)
 _NO_CONSUMER: Final = OpResult(
     int(Reason.BUSY), message="the shard does not have this consumer yet, or no longer", retry_after_ms=20
+)
+# Older caches take this reason for an outage. They then store nothing, so no loaded row is written back.
+_MARKER_WITHOUT_FLAG: Final = OpResult(
+    int(Reason.WRONG_TYPE), message="a consumer stores this key, so a marker needs `cached`: update the SDK"
 )
 
 
@@ -45,6 +51,8 @@ def write(space: Keyspace, op: Op) -> OpResult:
     """Applies one write, as `operations.write` does in a shard without consumers."""
     if op.consumer:
         return _confirm(space, op)
+    if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and _is_stored(space, op.key):
+        return _MARKER_WITHOUT_FLAG
     if not (op.meaning or space.has_full_queue):
         return operations.write(space, op)
     space.queue_changes()
@@ -64,6 +72,10 @@ def write(space: Keyspace, op: Op) -> OpResult:
     return result
 
 
+def _is_stored(space: Keyspace, key: bytes) -> bool:
+    return any(queue.consumer.stores and queue.consumer.wants(key) for queue in space.queues.values())
+
+
 def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
     consumer = queue.consumer
     if consumer.stores and step.meaning == CACHED:
@@ -74,7 +86,7 @@ def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
         else:
             return None
         message = f"a change of the key is not in the database yet: {state}"
-        return OpResult(int(Reason.BUSY), message=message, retry_after_ms=UNSTORED_RETRY_MS)
+        return OpResult(int(Reason.BUSY), message=message, field=UNSTORED, retry_after_ms=UNSTORED_RETRY_MS)
     grows = step.kind in _STORING or (consumer.stores and step.meaning == REMOVAL)
     if not (grows and space.has_full_queue and queue.is_full and not consumer.starts_over):
         return None

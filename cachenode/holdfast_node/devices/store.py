@@ -12,6 +12,7 @@ from holdfast._shared.documents import methods
 from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -48,6 +49,10 @@ class ClusterStore:
         self._call, self._answered_at = call, call.began
         self._is_large = False
         self.now_ms = 0
+
+    @property
+    def has_queues(self) -> bool:
+        return self._context.feature_level >= QUEUES_LEVEL
 
     @property
     def elapsed_ms(self) -> int:

@@ -42,6 +42,7 @@ class NodeContext:
         closing: the node is shutting down and refuses new requests with STOPPED.
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
+        stored: the namespace and prefix of each consumer that stores.
         gate: decides who may do what.
         is_node_proof: see `Caller`.
         direct_address: where clients reach the direct path; empty: it is off.
@@ -61,6 +62,7 @@ class NodeContext:
     is_connected: Callable[[int], bool] = lambda _: True
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
+    stored: tuple[tuple[str, bytes], ...] = ()
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
     is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""

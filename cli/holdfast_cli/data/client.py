@@ -118,6 +118,22 @@ def _save_session(file: Path | None, client: Client) -> None:
         write_state(file, client.token)
 
 
+def wait_option(function: Function) -> Function:
+    """--wait."""
+    text = "Wait until write-behind has stored the change. Exit code 1: the cluster has it, the database not."
+    return click.option("--wait", is_flag=True, help=text)(function)
+
+
+async def wait_until_stored(client: Client, key: str | bytes, revision: int) -> None:
+    """For --wait. Raises CommandError, because the error of the call would say that nothing was changed."""
+    try:
+        await client.changes.wait(key, revision)
+    except HoldfastError as problem:
+        raise CommandError(
+            f"changed in the cluster, but not in the database: {problem}", cause=problem
+        ) from None
+
+
 def ask_cluster(
     options: Options, namespace: str, session_file: Path | None,
     ask: Callable[[Client], Awaitable[Answer]], *, writes: bool = False,

@@ -12,7 +12,7 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, dry_run_option, note, verb
 from holdfast_cli.confirmation import confirm_deletion
-from holdfast_cli.data.client import Freshness, ask_cluster, client_options
+from holdfast_cli.data.client import Freshness, ask_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, note_pattern, note_previous
 from holdfast_cli.data.scan import PAGE_KEYS, pages
 from holdfast_cli.output import bytes_field, count_text, parse_bytes, print_json
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 EXAMPLES = """
 # Delete a key
 $ holdfast del device/17/brightness
+
+# Delete a key and its row in the table of write-behind
+$ holdfast del order/7 --remove
 
 # Delete all keys of a device atomically
 $ holdfast del --prefix device/17/
@@ -51,14 +54,16 @@ def register(root: click.Group) -> None:
     "--confirm", metavar="NAMESPACE",
     help="Name the namespace if the range covers all its keys. Without it, a terminal asks for the name.",
 )  # fmt: skip
+@click.option("--remove", is_flag=True, help="Write-behind deletes the key's row too. Otherwise it stays.")
+@wait_option
 @IF_REVISION
 @PREVIOUS
 @dry_run_option
 @client_options
 def delete(
     options: Options, key: str | None, prefix: str | None, start: str | None, end: str | None, paged: bool,
-    confirm: str | None, if_revision: int | None, previous: bool, dry_run: bool, namespace: str,
-    session_file: Path | None,
+    confirm: str | None, remove: bool, wait: bool, if_revision: int | None, previous: bool, dry_run: bool,
+    namespace: str, session_file: Path | None,
 ) -> None:  # fmt: skip
     """Deletes a key or a range of keys.
 
@@ -71,7 +76,11 @@ def delete(
         raise click.UsageError("give either KEY or a range (--prefix, or --start and --end)")
     if bounds and (previous or if_revision is not None):
         raise click.UsageError("--previous and --if-revision only work with a single key")
+    _check_removal(remove=remove, wait=wait, is_range=bool(bounds), previous=previous)
     ask = partial(ask_cluster, options, namespace, session_file)
+    if key is not None and remove and not dry_run:
+        _remove(options, ask, _key_of(key), if_revision, wait=wait)
+        return
     if key is not None:
         _delete_key(options, ask, _key_of(key), if_revision, previous=previous, dry_run=dry_run)
         return
@@ -111,6 +120,32 @@ def _delete_key(
     _print_deleted(options, fields)
     if previous and not options.is_json:
         note_previous(result.previous)
+
+
+def _check_removal(*, remove: bool, wait: bool, is_range: bool, previous: bool) -> None:
+    if remove and is_range:
+        raise click.UsageError(
+            "--remove needs a single key: the table may have rows that the cluster has not"
+        )
+    if remove and previous:
+        raise click.UsageError("give only one of --remove and --previous")
+    if wait and not remove:
+        raise click.UsageError("--wait needs --remove: a plain delete does not reach the database")
+
+
+def _remove(
+    options: Options, ask: Callable[..., Any], key: bytes, if_revision: int | None, *, wait: bool
+) -> None:
+    async def work(client: Client) -> DeleteResult:
+        done = await client.remove(key, if_revision=if_revision)
+        if wait:
+            await wait_until_stored(client, key, done.revision)
+        return done
+
+    result = ask(work, writes=True)
+    _print_deleted(
+        options, {**bytes_field("key", key), "revision": result.revision, "deleted": result.deleted}
+    )
 
 
 async def _delete_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> int:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from holdfast_cli.commands import EXIT_ERROR, Options, note, verb
-from holdfast_cli.data.client import ask_cluster, client_options
+from holdfast_cli.data.client import ask_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, note_previous, value_arguments, value_of
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json
 from holdfast_cli.parameters import TTL_MS
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+    from holdfast.types import PutResult
 
 _PUT = """
 # Write a key
@@ -61,10 +66,11 @@ def register(root: click.Group) -> None:
 @click.option("--if-absent", is_flag=True, help="Only if the key does not exist.")
 @click.option("--if-present", is_flag=True, help="Only if the key exists.")
 @PREVIOUS
+@wait_option
 @client_options
 def put(
     options: Options, key: str, value: str | None, file: Path | None, ttl_ms: int | None,
-    if_revision: int | None, if_absent: bool, if_present: bool, previous: bool, namespace: str,
+    if_revision: int | None, if_absent: bool, if_present: bool, previous: bool, wait: bool, namespace: str,
     session_file: Path | None,
 ) -> None:  # fmt: skip
     """Writes a key.
@@ -77,14 +83,16 @@ def put(
         raise click.UsageError("give only one of --if-revision, --if-absent, --if-present")
     raw, body = parse_bytes(key), value_of(value, file)
 
-    result = ask_cluster(
-        options, namespace, session_file,
-        lambda client: client.put(
+    async def work(client: Client) -> PutResult:
+        done = await client.put(
             raw, body, ttl_ms=ttl_ms, if_revision=if_revision, if_absent=if_absent, if_present=if_present,
             return_previous=previous,
-        ),
-        writes=True,
-    )  # fmt: skip
+        )  # fmt: skip
+        if wait:
+            await wait_until_stored(client, raw, done.revision)
+        return done
+
+    result = ask_cluster(options, namespace, session_file, work, writes=True)
     if options.is_json:
         before = bytes_field("previous", result.previous) if previous else {}
         print_json({**bytes_field("key", raw), "revision": result.revision, **before})

@@ -21,7 +21,7 @@ from holdfast_cli.commands import (
     noun,
     verb,
 )
-from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes
 from holdfast_cli.output import count_text, print_json, print_json_line, print_table
 from holdfast_cli.parameters import LABEL, SECONDS
@@ -161,10 +161,11 @@ def show(options: Options, device: str, namespace: str) -> None:
 @_patch_options
 @click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
 @_if_revision
+@wait_option
 @_in_namespace
 def set_fields(
     options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
-    labels: tuple[tuple[str, str], ...], if_revision: int | None, namespace: str,
+    labels: tuple[tuple[str, str], ...], if_revision: int | None, wait: bool, namespace: str,
 ) -> None:  # fmt: skip
     """Changes desired settings and labels, all or none.
 
@@ -180,6 +181,8 @@ def set_fields(
         "if_revision": if_revision,
     }
     revision = _ask(options, namespace, lambda devices: devices.update(device, patch, **given), writes=True)
+    if wait:
+        ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, revision))
     _done(options, device, revision, dict(labels) if patch is None else patch)
 
 
@@ -328,9 +331,10 @@ def history(options: Options, device: str, section: str | None, limit: int, name
 
 @click.argument("device")
 @_if_revision
+@wait_option
 @_in_namespace
-def delete(options: Options, device: str, if_revision: int | None, namespace: str) -> None:
-    """Deletes a device's document.
+def delete(options: Options, device: str, if_revision: int | None, wait: bool, namespace: str) -> None:
+    """Deletes a device's document, and its row of write-behind.
 
     A device that still has its right makes an empty one at its next sync, and drops its settings. Exit code
     1: there is no such device.
@@ -339,6 +343,8 @@ def delete(options: Options, device: str, if_revision: int | None, namespace: st
         options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
     )
     _existing(found, device, namespace)
+    if wait:
+        ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, 0))
     if options.is_json:
         print_json({"device": device, "deleted": True})
     else:

@@ -13,8 +13,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from holdfast._shared.cached_values import jittered
+from holdfast._shared.retry import is_unstored
 from holdfast.client import Client
-from holdfast.errors import ConditionFailedError, InvalidError, UnknownOutcomeError
+from holdfast.errors import BusyError, ConditionFailedError, InvalidError, UnknownOutcomeError
+from holdfast.patterns._caching import caching
 
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.data.state_files import read_state, write_state
@@ -76,12 +78,16 @@ class Warming:
             return
         ttl_ms = row.ttl_ms or (self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms)
         try:
-            await client.put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
+            await caching(client).put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
             self.counts["added"] += 1
         except (ConditionFailedError, UnknownOutcomeError) as problem:
             if not problem.revision:
                 raise
             self.counts["present"] += 1
+        except BusyError as problem:
+            if not is_unstored(problem):
+                raise
+            self.counts["present"] += 1  # the queue of write-behind has a newer value, or a removal
         except InvalidError as problem:
             self._skip(f"{row.key[:80]!r}: {problem.message}")
 

@@ -94,6 +94,9 @@ class Session:
         self._failures = ConnectionFailures(self.channels, self.spawn, self.log, self._route_early_calls)
         self._name = name
         self._never_evicts_until: dict[str, float] = {}
+        self.has_queues = False  # the cluster has their feature level
+        self._stored: dict[str, tuple[bytes, ...]] = {}
+        self._stored_epoch = 0
         self._dialer = DirectDialer(self.channels)
         self._closing: asyncio.Task[None] | None = None
 
@@ -465,6 +468,10 @@ class Session:
         failed = sum(self.router.has_failed(replica.node, since) for replica in shard.replicas)
         return 2 * failed > len(shard.replicas)
 
+    def stored_prefixes(self, namespace: str) -> tuple[bytes, ...] | None:
+        """Those whose keys a consumer stores in a database. None: not known before the first connection."""
+        return self._stored.get(namespace, ()) if self.has_connected else None
+
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """Whether the namespace evicts keys. A no is remembered for a while. Raises HoldfastError."""
         if self._loop.time() < self._never_evicts_until.get(namespace, 0.0):
@@ -513,9 +520,19 @@ class Session:
         for stamp in welcome.stamps:
             self._group_clocks.learn(stamp.group, stamp.stamp_ms, now_ms)
         self.router.is_restricted = welcome.restricted
+        if welcome.HasField("stored"):
+            self.on_stored(welcome.stored)
         self._failures.connected(stream.address)
         waiting, stream.backlog = stream.backlog, []
         self._route_all(waiting)
+
+    def on_stored(self, stored: Any) -> None:
+        """Takes over the StoredPrefixes of a node, unless another node has sent newer ones."""
+        if stored.epoch >= self._stored_epoch:
+            found: dict[str, tuple[bytes, ...]] = {}
+            for each in stored.prefixes:
+                found[each.namespace] = (*found.get(each.namespace, ()), each.prefix)
+            self.has_queues, self._stored, self._stored_epoch = True, found, stored.epoch
 
     def _follow_incarnation(self, address: str, welcome: Any) -> None:
         """Starts over if the cluster was created again. It would not recognise a repeated write."""
@@ -531,6 +548,9 @@ class Session:
         self.id = os.urandom(16)
         self.token, self.token_full = Token(welcome.cluster_id, incarnation=welcome.incarnation), False
         self._group_clocks = GroupClocks(wall_ahead_ms())
+        self.has_queues, self._stored, self._stored_epoch = False, {}, 0
+        if welcome.HasField("stored"):
+            self.on_stored(welcome.stored)
         self.router.forget_map()
         self.learn_map(wire.shard_map(welcome.map))
         for stream in self.streams.by_address.values():

@@ -66,6 +66,9 @@ class Policy:
     busy_spread: float = 0.5
 
 
+UNSTORED: Final = "cached"
+"""The `field` of a refusal for `is_unstored`."""
+
 DEFAULT: Final = Policy()
 PERSISTENT: Final = Policy(no_quorum_patience_ms=math.inf, disk_full_patience_ms=math.inf, always_pauses=True)
 """For work that outlasts an outage, such as a watch."""
@@ -359,6 +362,8 @@ class Attempts:
         if facts.get("has_hint"):  # a redirect that is followed does not explain what fails after it
             self._telling = before
         self.count += 1
+        if is_unstored(failure):  # its value would be just as old later
+            return GiveUp()
         self._redirects = self._redirects + 1 if facts.get("has_hint") else 0
         self._in_first_round &= facts.get("has_untried", False)
         if failure.reason not in _SILENCE:
@@ -420,6 +425,11 @@ def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:
 def is_of_limit(failure: HoldfastError) -> bool:
     """Whether the namespace is at its limit of operations, bytes a second or watches."""
     return failure.field in ("limits.operations_per_s", "limits.bytes_per_s", "limits.watches")
+
+
+def is_unstored(failure: HoldfastError) -> bool:
+    """Whether a `cached` write was refused because a change of its key is not in the database yet."""
+    return failure.field == UNSTORED and failure.reason is Reason.BUSY
 
 
 def has_wrong_time(failure: HoldfastError) -> bool:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Any, Final
 
 from holdfast._session import unary
 from holdfast._session.session import Session
+from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import changes_pb2, placement_pb2
 
 MAP_EVERY_S: Final = 5.0
+NEWS_S: Final = 1.0
+"""How long a node may take to learn of an upgrade."""
 _METHODS: Final[dict[str, tuple[str, Any]]] = {
     "Take": ("Changes", changes_pb2.ChangesTakeResponse),
     "Confirm": ("Changes", changes_pb2.ChangesConfirmResponse),
@@ -40,8 +44,20 @@ class RemoteChanges:
             self._map_at = now + MAP_EVERY_S
         return self._session.map
 
+    async def _check_level(self, timeout_s: float) -> None:
+        """Older nodes would ignore a new consumer, and seem to be down for all else."""
+        until = time.monotonic() + min(NEWS_S, timeout_s)
+        while not self._session.has_queues:
+            if time.monotonic() >= until:
+                cure = "update all nodes, then run `holdfast cluster upgrade`"
+                raise error(Reason.INVALID, f"change queues need feature level 4: {cure}")
+            await asyncio.sleep(NEWS_S / 20)
+
     async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
         session, (service, response) = self._session, _METHODS[method]
+        await session.wait_for_cluster(timeout_s)
+        if method != "ListNamespaces":
+            await self._check_level(timeout_s)
         shard = None if place is None else self.map.at(request.namespace, place)
         data = request.SerializeToString()
         answer = await unary.call(

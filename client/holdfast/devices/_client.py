@@ -199,7 +199,10 @@ class Devices:
     async def delete(
         self, device: str, *, if_revision: int | None = None, timeout_s: float | None = None
     ) -> bool:
-        """Deletes the document; False: there was none. if_revision: that of `desired`."""
+        """Removes the document, and its row of write-behind. False: there was none.
+
+        if_revision: that of `desired`.
+        """
         request = pb.DevicesDeleteRequest(device=text(device, "device"), if_revision=_revision(if_revision))
         limit_s, began = self._client._timeout(timeout_s), time.monotonic()
         if (found := await self.get(device, timeout_s=limit_s)) is not None:

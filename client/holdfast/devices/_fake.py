@@ -17,6 +17,7 @@ class FakeDevices:
     """`_client.Service` and `methods.Store` over a `FakeBackend`."""
 
     elapsed_ms = 0
+    has_queues = True
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend
@@ -49,7 +50,7 @@ class FakeDevices:
     async def ask(self, operation: wire.OperationMessage) -> wire.Result:
         if self._backend.is_evicting:
             raise invalid("namespace", "evicts keys, so it would lose devices: leave out evicts=True")
-        result: wire.Result = self._backend.store.apply(operation, self._backend.now_ms)
+        result: wire.Result = self._backend.queues.apply(operation, self._backend.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
         # A document that is created again needs a later time, even if the clock has not advanced.

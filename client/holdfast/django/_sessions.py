@@ -14,6 +14,7 @@ from holdfast.django._options import Options
 from holdfast.django._store import Store, latest, put_if, together
 from holdfast.django._values import data_of
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.patterns._caching import caching
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
@@ -73,7 +74,7 @@ class SessionCopies(Store):
         return any(await together(calls))
 
     async def _end(self, cluster: Cluster, key: bytes, may_raise: bool) -> bool:
-        put = partial(cluster.client.put, key, ENDED, ttl_ms=ENDED_MS, return_previous=True)
+        put = partial(caching(cluster.client).put, key, ENDED, ttl_ms=ENDED_MS, return_previous=True)
         done = await cluster.write(self.prefix, key, put, self.limit_s, insists=self.confirms and may_raise)
         if done is None:
             return await super().delete(cluster, Scope(self.prefix, frozenset([key])), may_raise=may_raise)

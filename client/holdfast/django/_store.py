@@ -17,6 +17,7 @@ from holdfast.client import Client
 from holdfast.django._options import Options
 from holdfast.django._values import INT64, MISSING, data_of, dumps, loads
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
+from holdfast.patterns._caching import caching
 from holdfast.patterns._loading.markers import PLACEHOLDER_MS
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
@@ -44,7 +45,7 @@ class Store:
         return await caller.read(key, self.bound_ms, self.limit_s)
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
-        put = partial(cluster.client.put, key, data, ttl_ms=ttl_ms)
+        put = partial(caching(cluster.client).put, key, data, ttl_ms=ttl_ms)
         return await cluster.write(self.prefix, key, put, self.limit_s) is not None
 
     async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> bool:
@@ -96,7 +97,7 @@ class Store:
 
     async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
         """Stores a value. If the key has changed, nobody knows which is newer, so it is deleted."""
-        put = partial(cluster.client.compare_and_set, key, mark, data, ttl_ms=ttl_ms)
+        put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
         try:
             await cluster.write(self.prefix, key, put, self.limit_s, insists=self.insists)
         except ConditionFailedError:
@@ -146,7 +147,7 @@ async def put_if(
     """Returns the new revision; 0: the key has something that must stay."""
     while may_replace(seen := await latest(client, key)):
         try:
-            return (await client.compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)).revision
+            return (await caching(client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)).revision
         except ConditionFailedError:
             continue
     return 0
@@ -155,7 +156,7 @@ async def put_if(
 async def _incr(client: Client, key: bytes, delta: Any) -> Any:
     if type(delta) is int and delta in INT64:
         try:
-            done = await client.txn([Compare.exists(key)], [Step.increment(key, delta)])
+            done = await caching(client).txn([Compare.exists(key)], [Step.increment(key, delta)])
         except HoldfastError as problem:
             if problem.reason not in {Reason.WRONG_TYPE, Reason.CONDITION_FAILED}:
                 raise
@@ -168,7 +169,7 @@ async def _incr(client: Client, key: bytes, delta: Any) -> Any:
             break
         ttl_ms = max(seen.ttl_ms, TTL_MS_MIN) if seen.ttl_ms else None
         try:
-            await client.compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)
+            await caching(client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)
         except ConditionFailedError:
             continue
         return total

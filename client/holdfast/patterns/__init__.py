@@ -21,6 +21,7 @@ from holdfast.patterns._errors import (
     LoadTimeoutError,
     LockTimeoutError,
     NamespaceEvictsError,
+    NotStoredError,
     PatternError,
     StoreError,
 )
@@ -54,6 +55,7 @@ __all__ = [
     "Lock",
     "LockTimeoutError",
     "NamespaceEvictsError",
+    "NotStoredError",
     "PatternError",
     "RateLimit",
     "Semaphore",

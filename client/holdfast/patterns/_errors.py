@@ -26,6 +26,10 @@ class BadValueError(LoadError):
     """The serializer refuses the loaded value."""
 
 
+class NotStoredError(LoadError):
+    """A change of the key is not in the database of write-behind, or may not be. `__cause__` says why."""
+
+
 class ChangedValueWarning(UserWarning):
     """A serializer does not give a value back as it was. The message says whether the value is cached."""
 

@@ -653,8 +653,8 @@ class Put(_message.Message):
     return_previous: _builtins.bool
     """Return the value before this write."""
     cached: _builtins.bool
-    """The value is from the database of a consumer that stores, so that consumer does not get it. BUSY while the key has
-    a change that is not stored yet. Needs feature level 4.
+    """The value is from the database of a consumer that stores, so that consumer does not get it. BUSY, with the field
+    "cached", while the key has a change that is not stored yet. Needs feature level 4.
     """
     def __init__(
         self,
@@ -765,6 +765,7 @@ class Increment(_message.Message):
     MINIMUM_FIELD_NUMBER: _builtins.int
     MAXIMUM_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
+    CACHED_FIELD_NUMBER: _builtins.int
     by: _builtins.int
     """What to add; may be negative."""
     initial: _builtins.int
@@ -774,6 +775,8 @@ class Increment(_message.Message):
     maximum: _builtins.int
     ttl_ms: _builtins.int
     """Time to live if this operation creates the key, ms. An existing key keeps its own."""
+    cached: _builtins.bool
+    """As Put.cached."""
     def __init__(
         self,
         *,
@@ -782,10 +785,11 @@ class Increment(_message.Message):
         minimum: _builtins.int | None = ...,
         maximum: _builtins.int | None = ...,
         ttl_ms: _builtins.int = ...,
+        cached: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "maximum", b"maximum", "minimum", b"minimum"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "initial", b"initial", "maximum", b"maximum", "minimum", b"minimum", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "cached", b"cached", "initial", b"initial", "maximum", b"maximum", "minimum", b"minimum", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__maximum: _TypeAlias = _typing.Literal["maximum"]  # noqa: Y015
     _WhichOneofArgType__maximum: _TypeAlias = _typing.Literal["_maximum", b"_maximum"]  # noqa: Y015
@@ -1158,6 +1162,7 @@ class StreamResponse(_message.Message):
     ANSWERS_FIELD_NUMBER: _builtins.int
     GOODBYE_FIELD_NUMBER: _builtins.int
     PONG_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
     goodbye: _builtins.bool
     """The node is about to shut down: send no more operations on this stream."""
     pong: _builtins.bool
@@ -1170,6 +1175,10 @@ class StreamResponse(_message.Message):
     def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Answers]:
         """Answers, grouped by shard."""
 
+    @_builtins.property
+    def stored(self) -> Global___StoredPrefixes:
+        """With `pong`, unasked: Welcome.stored has changed."""
+
     def __init__(
         self,
         *,
@@ -1177,14 +1186,66 @@ class StreamResponse(_message.Message):
         answers: _abc.Iterable[Global___Answers] | None = ...,
         goodbye: _builtins.bool = ...,
         pong: _builtins.bool = ...,
+        stored: Global___StoredPrefixes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "goodbye", b"goodbye", "pong", b"pong", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StreamResponse: _TypeAlias = StreamResponse  # noqa: Y015
+
+@_typing.final
+class StoredPrefixes(_message.Message):
+    """The keys that consumers store in databases. A client that caches values there must write them with `cached`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: _builtins.int
+    PREFIXES_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    """As ShardMap.epoch. Of the messages of several nodes, the one with the highest counts."""
+    @_builtins.property
+    def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredPrefix]:
+        """Only namespaces to which the caller has a right."""
+
+    def __init__(
+        self,
+        *,
+        epoch: _builtins.int = ...,
+        prefixes: _abc.Iterable[Global___StoredPrefix] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "prefixes", b"prefixes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredPrefixes: _TypeAlias = StoredPrefixes  # noqa: Y015
+
+@_typing.final
+class StoredPrefix(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    prefix: _builtins.bytes
+    """Absent: all keys."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        prefix: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredPrefix: _TypeAlias = StoredPrefix  # noqa: Y015
 
 @_typing.final
 class Welcome(_message.Message):
@@ -1203,6 +1264,7 @@ class Welcome(_message.Message):
     RESTRICTED_FIELD_NUMBER: _builtins.int
     DIRECT_ADDRESS_FIELD_NUMBER: _builtins.int
     TAKES_TAGS_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Which cluster this is."""
     node: _builtins.int
@@ -1231,6 +1293,10 @@ class Welcome(_message.Message):
     def stamps(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStamp]:
         """Current times of the groups with a replica on this node, to compute `not_after_ms`."""
 
+    @_builtins.property
+    def stored(self) -> Global___StoredPrefixes:
+        """Absent: the cluster is below feature level 4."""
+
     def __init__(
         self,
         *,
@@ -1245,10 +1311,11 @@ class Welcome(_message.Message):
         restricted: _builtins.bool = ...,
         direct_address: _builtins.str = ...,
         takes_tags: _builtins.bool = ...,
+        stored: Global___StoredPrefixes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "takes_tags", b"takes_tags"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_tags", b"takes_tags"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -332,7 +332,10 @@ def _decode_compare_and_set(sequence: int, message: pb.Operation, data: bytes, u
 def _decode_increment(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
     key, not_after = _write_head(message, units)
     summand, ttl_ms = _increment("increment.", message.increment)
-    return Op(sequence, INCREMENT, key, not_after, zlib.crc32(data), ttl_ms=ttl_ms, sum=summand)
+    meaning = CACHED * message.increment.cached
+    return Op(
+        sequence, INCREMENT, key, not_after, zlib.crc32(data), ttl_ms=ttl_ms, sum=summand, meaning=meaning
+    )
 
 
 def _increment(prefix: str, part: pb.Increment) -> tuple[Sum, int]:
@@ -477,7 +480,7 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
         return Op(0, DELETE, key, if_revision=if_revision, return_previous=return_previous, meaning=meaning)
     if kind == "increment":
         summand, ttl_ms = _increment(field + ".increment.", step.increment)
-        return Op(0, INCREMENT, key, ttl_ms=ttl_ms, sum=summand)
+        return Op(0, INCREMENT, key, ttl_ms=ttl_ms, sum=summand, meaning=CACHED * step.increment.cached)
     if kind == "touch":
         return Op(0, TOUCH, key, ttl_ms=_touch(field + ".touch.", step.touch))
     raise DecodeError(field + ".kind", "is required: one of get, put, delete, increment, touch")

@@ -48,6 +48,7 @@ class CacheService:
         self._gateway = gateway
         self._history = HistoryCalls(context, forwarder)
         self._streams: set[CacheStream] = set()
+        self._news: object = None  # what the streams were last told about
         # The results of one shard and batch come in a row, and share their header.
         self._last_answers: pb.Answers | None = None
         self._last_header = b""
@@ -85,6 +86,17 @@ class CacheService:
             self._streams.discard(stream)
             traffic.streams -= 1
             traffic.direct_streams -= is_direct
+
+    def follow_consumers(self, stored: tuple[tuple[str, bytes], ...]) -> None:
+        """Takes over `NodeContext.stored`. Call it also when the feature level may have risen."""
+        if (news := (stored, self._context.feature_level)) != self._news:
+            self._context.stored, self._news = stored, news
+            self.tell_stored()
+
+    def tell_stored(self) -> None:
+        """See `tell_stored` of a stream."""
+        for stream in self._streams:
+            stream.tell_stored()
 
     def say_goodbye(self) -> None:
         """See `say_goodbye` of a stream."""

@@ -31,6 +31,7 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import Op, row_count
+from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
@@ -73,6 +74,7 @@ class CacheStream:
         self._waiting: set[QueuedFrame] = set()  # those that are still in it
         self._rest_until = 0.0
         self._is_node = False
+        self._told: tuple[tuple[str, bytes], ...] | None = None  # the stored prefixes that the client knows
         self._notices: list[bytes] = []  # welcome, pong, goodbye: sent before the answers
         self._over = False
         self._is_sending = False
@@ -131,6 +133,26 @@ class CacheStream:
     def say_goodbye(self) -> None:
         """Asks the client to connect anew: the node shuts down, or its cluster was recovered."""
         self._notify(_GOODBYE)
+
+    def tell_stored(self) -> None:
+        """Tells the client which prefixes consumers store, if that has changed."""
+        with contextlib.suppress(HoldfastError):  # it has lost its rights, which ends the stream
+            if self._session and not self._is_node and (stored := self._stored_news()):
+                self._notify(pb.StreamResponse(pong=True, stored=stored).SerializeToString())
+
+    def _stored_news(self) -> pb.StoredPrefixes | None:
+        context, stored = self._context, self._context.stored
+        if (
+            stored
+            and context.gate.enabled
+            and not (grants := self._caller.grants("Cache/Stream")).may_monitor
+        ):
+            stored = tuple(each for each in stored if grants.sees(each[0]))
+        if context.feature_level < QUEUES_LEVEL or stored == self._told:
+            return None
+        self._told = stored
+        prefixes = [pb.StoredPrefix(namespace=namespace, prefix=prefix) for namespace, prefix in stored]
+        return pb.StoredPrefixes(epoch=context.routing.map.epoch, prefixes=prefixes)
 
     def _notify(self, notice: bytes) -> None:
         if notice not in self._notices:
@@ -285,6 +307,7 @@ class CacheStream:
             incarnation=context.incarnation,
             direct_address=context.direct_address,
             takes_tags=True,
+            stored=self._stored_news(),
         )
 
     def _count(self, frame: Frame, size_bytes: int, operations: int) -> None:

@@ -17,6 +17,9 @@ class StreamListener(Protocol[Stream_contra]):
     def on_welcome(self, stream: Stream_contra, welcome: Any) -> None:
         """The node has sent its first message. An exception rejects the node."""
 
+    def on_stored(self, stored: Any) -> None:
+        """The node has told which prefixes consumers store now."""
+
     def on_answers(self, stream: Stream_contra, answers: Any) -> Served:
         """The node has sent answers of one group, with the token, the group's time and its leader."""
 

@@ -223,7 +223,10 @@ class NodeStream(Link):
     # ---- receiving ----
 
     def _on_response(self, response: wire.StreamResponse, _: int) -> None:
-        if self._is_unresponsive and not response.pong:
+        if response.pong:
+            if response.HasField("stored"):
+                self._listener.on_stored(response.stored)
+        elif self._is_unresponsive:
             self._is_unresponsive = False
             self._listener.on_responsive(self)
         for answers in response.answers:

@@ -36,6 +36,10 @@ class Store(Protocol):
     """The cluster's time at the last answer."""
 
     @property
+    def has_queues(self) -> bool:
+        """Whether the cluster has the feature level of change queues."""
+
+    @property
     def elapsed_ms(self) -> int:
         """The time from the start of the call to the last answer."""
 
@@ -182,7 +186,8 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
         if request.created_ms not in (0, document.record.created_ms):
             break
         _check_revision(document, ["desired"], _condition(request))
-        if await _unless_changed(store, document, delete={"if_revision": document.key_revision}):
+        removal = {"if_revision": document.key_revision, "removes": store.has_queues}  # its row goes too
+        if await _unless_changed(store, document, delete=removal):
             return pb.DevicesDeleteResponse(deleted=True)
     return pb.DevicesDeleteResponse()
 

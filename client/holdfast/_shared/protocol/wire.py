@@ -144,6 +144,23 @@ def as_linearizable(kind: bytes) -> bytes:
     return b"\x42\x00"
 
 
+def as_cached(kind: Kind) -> bytes:
+    """A put, compare-and-set, increment or transaction, with the flag `cached` on what it writes."""
+    message = OperationMessage.FromString(encoded(kind))
+    if message.HasField("compare_and_set"):
+        swap = message.compare_and_set
+        message = OperationMessage(
+            put=pb.Put(value=swap.value, ttl_ms=swap.ttl_ms, if_revision=swap.revision)
+        )
+    steps: list[pb.Operation | pb.TxnOperation] = [message, *message.txn.then, *message.txn.otherwise]
+    for step in steps:
+        if step.HasField("put"):
+            step.put.cached = True
+        elif step.HasField("increment"):
+            step.increment.cached = True
+    return message.SerializeToString()
+
+
 def only_reads(kind: Kind) -> bool:
     """Whether the operation is a transaction with only get steps, so that it has no effect."""
     message = OperationMessage.FromString(encoded(kind))

@@ -48,14 +48,23 @@ class BlockingCached(Generic[K, V]):
         load: Callable[[K], V | None] | None = None,
         load_many: Callable[[list[K]], Mapping[K, V]] | None = None,
         store: Callable[[K, V], object] | None = None,
+        write_behind: bool = False,
         **options: Unpack[Options],
     ) -> None:
         self._inner: Cached[K, V] = CachedInThreads(
-            client, prefix=prefix, ttl=ttl, load=load, load_many=load_many, store=store, **options
+            client,
+            prefix=prefix,
+            ttl=ttl,
+            load=load,
+            load_many=load_many,
+            store=store,
+            write_behind=write_behind,
+            **options,
         )
         self.counts = self._inner.counts
 
     set = _in_thread(Cached.set)
+    remove = _in_thread(Cached.remove)
     write = _in_thread(Cached.write)
     warm = _in_thread(Cached.warm)
     invalidate = _in_thread(Cached.invalidate)

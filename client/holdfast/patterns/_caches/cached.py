@@ -19,7 +19,7 @@ from holdfast._shared.protocol.argument_types import invalid, real
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed
-from holdfast.patterns._caches import switch
+from holdfast.patterns._caches import behind, switch
 from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._caches.writer import Writer
 from holdfast.patterns._errors import InvalidationError, PatternError
@@ -61,6 +61,7 @@ class Cached(Generic[K, V]):
         load: returns the value of a key, or None if there is none. Without one, use `set` and `get_or_set`.
         load_many: takes a list of up to 1000 keys, and returns a dict with those that have a value.
         store: writes a value to the database and commits, for `write`.
+        write_behind: `set` and `remove` change the database, through a job of `holdfast write-behind`.
         stale_for: how long after `ttl` a value is still served, while it is loaded again in the background.
         refresh_ahead: a read in this last fraction of `ttl` loads the value again in the background.
             Default: 0.2 with `stale_for`, otherwise 0.
@@ -95,6 +96,7 @@ class Cached(Generic[K, V]):
         load: Callable[[K], Awaitable[V | None]] | Callable[[K], V | None] | None = None,
         load_many: Callable[[list[K]], Awaitable[Mapping[K, V]] | Mapping[K, V]] | None = None,
         store: Callable[[K, V], object] | None = None,
+        write_behind: bool = False,
         stale_for: Seconds = 0,
         refresh_ahead: float | None = None,
         cleanup: Callable[[], object] | None = None,
@@ -118,9 +120,11 @@ class Cached(Generic[K, V]):
         for field, function in (("load", load), ("load_many", load_many), ("store", store)):
             if function is not None:
                 check_function(function, field)
+        if write_behind and store is not None:
+            raise invalid("store", "excludes `write_behind`: the job writes to the database")
         self.counts: Counter[str] = Counter()
         self._client, self._store = client, store
-        self._settings = settings = Settings(prefix, ttl, options)
+        self._settings = settings = Settings(prefix, ttl, options, write_behind=write_behind)
         self._codec = Codec(serializer, load or load_many, is_batch=load is None and load_many is not None)
         one = load and Loader(load, "key", self._codec)
         many = load_many and Loader(load_many, "keys", self._codec)
@@ -216,6 +220,8 @@ class Cached(Generic[K, V]):
 
     def _reading_caller(self) -> Caller | None:
         """None: go without the cache."""
+        if self._settings.write_behind:  # the database alone may be outdated
+            return self._caller()
         try:
             return None if switch.is_off() else self._caller()
         except HoldfastError as problem:  # of the function that returns the client
@@ -281,18 +287,50 @@ class Cached(Generic[K, V]):
 
     # ---- writing ----
 
-    async def set(self, key: K, value: V | None, *, ttl: Ttl = None, tags: Iterable[Key] = ()) -> None:
+    async def set(
+        self, key: K, value: V | None, *, ttl: Ttl = None, tags: Iterable[Key] = (), wait: bool = False
+    ) -> None:
         """Stores a value in the cache alone. If it cannot be stored, the key is invalidated instead.
 
         Of two processes that set a key, the later one wins, also with the older value. After a write to the
         database, `invalidate` is safer. `ttl` and `tags` are those of `get_or_set`.
+
+        With `write_behind` it also writes the row, and `wait` and the errors are those of `remove`.
         """
-        await self._writer.set(
-            self._writing_caller(), self._wanted(key, tags), value, self._codec, _checked(ttl)
-        )
+        settings = self._settings
+        if not (wait or settings.write_behind):
+            caller = self._writing_caller()
+            await self._writer.set(caller, self._wanted(key, tags), value, self._codec, _checked(ttl))
+            return
+        name = self._row_key(key, "wait")
+        if tags:
+            raise invalid("tags", "cannot be stored with `write_behind`: the table gets the value as it is")
+        caller, prepared = self._caller(), behind.prepare(name, value, self._codec, ttl, settings)
+        await caller.run(behind.write(caller.cluster, name, prepared, wait=wait))
+
+    async def remove(self, key: K, *, wait: bool = False) -> None:
+        """With `write_behind`: deletes the key and its row. wait: return only when the database has done so.
+
+        Raises:
+            HoldfastError: the cluster has not acknowledged the change.
+            NotStoredError: with `wait`: it has, but the database has refused it, or has not got it in time.
+        """
+        name, caller = self._row_key(key, "remove"), self._caller()
+        await caller.run(behind.write(caller.cluster, name, None, wait=wait))
+
+    def _row_key(self, key: K, asked: str) -> bytes:
+        if not self._settings.write_behind:
+            raise invalid(asked, "is for a cache with `write_behind=True`; this one changes no rows")
+        return full_key(self._settings.prefix, key)
 
     async def write(self, key: K, value: V) -> None:
-        """Calls `store`, then invalidates the key. Raises StoreError, InvalidationError."""
+        """Calls `store`, then invalidates the key. Raises StoreError, InvalidationError.
+
+        With `write_behind` it is `set`.
+        """
+        if self._settings.write_behind:
+            await self.set(key, value)
+            return
         caller, name = self._caller(), full_key(self._settings.prefix, key)
         if self._store is None:
             raise invalid("store", "is not given: pass it to Cached, or use `writing`")

@@ -19,7 +19,7 @@ from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import ABSENT
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError
+from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError, NotStoredError
 from holdfast.patterns._loading import metrics, tags
 from holdfast.patterns._loading.entries import Entry, Fetched, Wanted, entry_of
 from holdfast.patterns._loading.filler import Filler
@@ -265,7 +265,8 @@ def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Set
     if ticket.wanted.tags and shared.mark >= 0:  # its loader has not watched these tags
         return {}
     if isinstance(shared.found, Exception):
-        if loader.kind != "call" or isinstance(shared.found, (LoadTimeoutError, *settings.passes)):
+        is_for_all = isinstance(shared.found, (LoadTimeoutError, NotStoredError, *settings.passes))
+        if loader.kind != "call" or is_for_all:
             raise shared.found
     elif shared.found.shape == ticket.wanted.shape:
         with contextlib.suppress(Exception):  # as for a hit: this caller may expect another type

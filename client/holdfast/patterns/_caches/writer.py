@@ -11,8 +11,9 @@ from typing import Any, Final
 
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
+from holdfast.patterns._caching import caching
 from holdfast.patterns._errors import StoreError, noted_on
-from holdfast.patterns._loading import tags
+from holdfast.patterns._loading import tags, unstored
 from holdfast.patterns._loading.entries import Wanted
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import (
@@ -26,6 +27,7 @@ from holdfast.patterns._loading.settings import Settings, Ttl
 from holdfast.patterns._loading.source import Source
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
 from holdfast.patterns._outages.invalidations import Scope
+from holdfast.patterns._outages.shards import log
 from holdfast.patterns._values.codec import Codec
 
 COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled lands within this time
@@ -36,6 +38,7 @@ class Writer:
 
     def __init__(self, settings: Settings, filler: Filler) -> None:
         self._settings, self._filler = settings, filler
+        self._has_warned = False
 
     async def invalidate(self, caller: Caller, scope: Scope, arguments: Iterable[object] = ()) -> None:
         """Deletes keys now, and again when the caller's transaction commits. Raises InvalidationError."""
@@ -66,6 +69,11 @@ class Writer:
         """Stores a value. Whatever prevents that, the old value goes. Raises BadValueError."""
         settings, cluster = self._settings, caller.cluster
         scope, is_stored = Scope(settings.prefix, frozenset([wanted.key])), False
+        if not self._has_warned and unstored.may_be_stored(cluster, settings):
+            self._has_warned = True
+            log.warning(
+                "`set` of %r changes no row: for that, create the cache with `write_behind=True`", wanted.key
+            )
         with transactions.view() as view:
             may_store = not (view.has_written or switch.is_off())
         try:
@@ -75,7 +83,7 @@ class Writer:
             versions = {tag: tags.version_of(reading) or "" for tag, reading in found.items()}
             _, entry, ttl_ms = self._filler.packer.prepare(wanted, value, codec, ttl, versions)
             if may_store and entry is not None and ttl_ms and len(versions) == len(wanted.tags):
-                put = partial(cluster.client.put, wanted.key, entry.packed(), ttl_ms=ttl_ms)
+                put = partial(caching(cluster.client).put, wanted.key, entry.packed(), ttl_ms=ttl_ms)
                 is_stored = True  # or `write` invalidates it
                 await caller.run(cluster.write(settings.prefix, wanted.key, put, settings.limit_s))
         finally:

@@ -23,9 +23,11 @@ from typing import Any, Final
 
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import LOADING
+from holdfast._shared.retry import is_unstored
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._errors import LoadError, LoadTimeoutError
-from holdfast.patterns._loading import markers, tags
+from holdfast.patterns._caching import caching
+from holdfast.patterns._errors import LoadError, LoadTimeoutError, NotStoredError
+from holdfast.patterns._loading import markers, tags, unstored
 from holdfast.patterns._loading.markers import CLAIM_MS, PLACEHOLDER_MS
 from holdfast.patterns._loading.settings import Settings
 from holdfast.patterns._loading.source import Source, is_failure
@@ -66,6 +68,7 @@ class Loads:
 
     async def claim(self, turn: Turn) -> None:
         """Decides for each ticket whether its caller loads or waits. Raises LoadError. `end` must follow."""
+        claimed_ms = elapsed_ms()
         for ticket in turn.tickets:
             ticket.awaited = None if turn.is_private else self._load_of_another(turn, ticket)
         if turn.mine and (refusal := self.source.refusal(turn.mine[0].wanted.key)):
@@ -75,7 +78,7 @@ class Loads:
                 self._announce(turn, ticket)
             await self._prepare_tags(turn)
             await self._mark_all(turn)
-        await self._admit(turn)
+        await self._admit(turn, claimed_ms)
 
     def _load_of_another(self, turn: Turn, ticket: Ticket) -> asyncio.Future[Shared | None] | None:
         key = ticket.wanted.key
@@ -142,7 +145,9 @@ class Loads:
     async def _write_marker(self, key: bytes, seen: Reading, ttl_ms: int) -> int:
         """Its revision. 0: the key has changed."""
         try:
-            return (await self._client.compare_and_set(key, seen.revision, LOADING, ttl_ms=ttl_ms)).revision
+            return (
+                await caching(self._client).compare_and_set(key, seen.revision, LOADING, ttl_ms=ttl_ms)
+            ).revision
         except ConditionFailedError:
             return 0
 
@@ -163,17 +168,30 @@ class Loads:
             ticket.awaited = self._poll(key)
             ticket.awaited.add_done_callback(lambda _: self._share(ticket, None))
 
-    async def _admit(self, turn: Turn) -> None:
+    async def _admit(self, turn: Turn, claimed_ms: float) -> None:
         if not turn.mine:
             return
         key = turn.mine[0].wanted.key
         if any(ticket.claim for ticket in turn.mine):
             turn.renewer = self._shards.start_chore(self._renew(turn))
+        if is_behind := unstored.may_be_stored(self._cluster, self._settings):
+            await self._wait_until_stored(turn)
         if turn.needs_slot and not await self.source.slots.take(turn):
             message = f"the load of {key!r} waited {self.source.slots.wait_s:g} s for others"
             raise LoadTimeoutError(f"{message}: see `concurrency`")
         self.source.admit(key)
-        turn.began_ms = elapsed_ms()
+        # With write-behind, the rows may lack any write since then.
+        turn.began_ms = claimed_ms if is_behind else elapsed_ms()
+
+    async def _wait_until_stored(self, turn: Turn) -> None:
+        keys = [each.wanted.key for each in turn.mine if turn.is_refresh or not each.mark]
+        try:
+            await unstored.wait_until_stored(self._cluster, keys, self._settings)
+        except NotStoredError as problem:
+            self._counts["failures"] += 1
+            if len(turn.mine) == 1:  # or those who wait for this turn would each wait as long again
+                self._share(turn.mine[0], Shared(problem, math.inf))
+            raise
 
     async def _renew(self, turn: Turn) -> None:
         while True:
@@ -194,14 +212,15 @@ class Loads:
             with contextlib.suppress(HoldfastError):
                 value, taken = await self._client.get_many((key, name), level=Level.LINEARIZABLE)
                 if value.revision == revision and not taken and not self.source.refusal(key):
-                    held = await self._client.compare_and_set(name, 0, LOADING, ttl_ms=CLAIM_MS)
+                    held = await caching(self._client).compare_and_set(name, 0, LOADING, ttl_ms=CLAIM_MS)
                     ticket.mark, ticket.claim = revision, (name, held.revision)
                     ticket.unchanged_ms = elapsed_ms()
 
+        claimed_ms = elapsed_ms()
         await asyncio.gather(*map(lease, turn.tickets))
         await self._prepare_tags(turn)
         turn.tickets = [ticket for ticket in turn.tickets if ticket.mark and ticket.seen is not None]
-        await self._admit(turn)
+        await self._admit(turn, claimed_ms)
 
     # ---- waiting for others ----
 
@@ -324,7 +343,9 @@ class Loads:
         assert ticket.entry is not None
         key, sent_ms = ticket.wanted.key, elapsed_ms()
         try:
-            await self._client.compare_and_set(key, ticket.mark, ticket.entry.packed(), ttl_ms=ticket.ttl_ms)
+            await caching(self._client).compare_and_set(
+                key, ticket.mark, ticket.entry.packed(), ttl_ms=ticket.ttl_ms
+            )
         except ConditionFailedError:
             return
         except HoldfastError as problem:
@@ -338,6 +359,8 @@ class Loads:
     def _not_taken(self, key: bytes, problem: HoldfastError) -> None:
         if not is_outage(problem):
             raise problem
+        if is_unstored(problem):  # see unstored.py
+            return
         self.obstacle = problem
         if problem.reason is Reason.OUT_OF_SPACE and not self._is_full:
             self._is_full = True

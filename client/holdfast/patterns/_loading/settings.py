@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any, Final, TypedDict
 
-from holdfast._shared.protocol.argument_types import invalid, real, wrong_type
+from holdfast._shared.protocol.argument_types import flag, invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, name_of
 from holdfast.patterns._loading.markers import CLAIM_MS
@@ -84,7 +84,10 @@ class Settings:
         wait_s: how long a caller waits for the loads of others.
     """
 
-    def __init__(self, prefix: str | bytes, ttl: Ttl, options: Options) -> None:
+    def __init__(
+        self, prefix: str | bytes, ttl: Ttl, options: Options, *, write_behind: bool = False
+    ) -> None:
+        self.write_behind = flag(write_behind, "write_behind")
         self.prefix = name_of(prefix, "prefix")
         self.ttl_of = ttl if callable(ttl) else None
         self.ttl_ms = (

@@ -16,6 +16,7 @@ from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.errors import HoldfastError
 from holdfast.patterns._arguments import Key, full_key
+from holdfast.patterns._caching import caching
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import is_outage
 from holdfast.types import Level, Reading
@@ -61,7 +62,7 @@ async def prepare(cluster: Cluster, tags: Iterable[str], limit_s: float) -> dict
 async def _renew(cluster: Cluster, key: bytes) -> Reading | None:
     create = Step.put(key, os.urandom(8).hex(), ttl_ms=TTL_MS)
     try:
-        await cluster.client.txn([Compare.absent(key)], [create], [Step.touch(key, ttl_ms=TTL_MS)])
+        await caching(cluster.client).txn([Compare.absent(key)], [create], [Step.touch(key, ttl_ms=TTL_MS)])
         return await cluster.client.get(key, level=Level.LINEARIZABLE)
     except HoldfastError as problem:
         if not is_outage(problem):

@@ -24,6 +24,7 @@ from holdfast.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from holdfast.patterns._caching import caching
 from holdfast.patterns._errors import LockTimeoutError
 from holdfast.patterns._locks.leases import Lease, check_never_evicts, pauses
 from holdfast.types import Level, PutResult, Reading
@@ -82,7 +83,7 @@ class Claim:
         # An earlier attempt may have taken a permit and lost the answer. Try that permit first.
         for key, reading in sorted(free, key=lambda pair: (not pair[1], random.random())):
             sent_ms, was_in_doubt = client._backend.clock_ms(), key in self._in_doubt
-            attempt = client.compare_and_set(key, reading.revision, self._owner, ttl_ms=ttl_ms)
+            attempt = caching(client).compare_and_set(key, reading.revision, self._owner, ttl_ms=ttl_ms)
             self._in_doubt[key] = task = asyncio.create_task(attempt)
             try:
                 taken = await asyncio.shield(task)

@@ -22,6 +22,7 @@ from holdfast._shared.protocol.arguments import INT64_MAX, TTL_MS_MIN
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
+from holdfast.patterns._caching import caching
 from holdfast.patterns._locks.awaited import must_be_awaited
 from holdfast.patterns._locks.leases import check_never_evicts
 from holdfast.patterns._outages.callers import AnyClient, caller_of, check_client, finished
@@ -135,7 +136,7 @@ class _RateLimit:
             # The check goes on if this is given up: the client remembers its result for the next request.
             await asyncio.shield(cluster.shards.start(check_never_evicts(client)))
             first = await self._first_window(client, name)
-            done = await client.increment(
+            done = await caching(client).increment(
                 name, cost, initial=first.used, maximum=self._limit, ttl_ms=first.left_ms
             )
             return done.value

@@ -91,6 +91,22 @@ class Codec:
             return Encoded(ABSENT, None)
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
+    def encode_bare(self, value: Any, key: bytes) -> bytes:
+        """For a table: without marks, and by default as plain JSON. Raises BadValueError."""
+        if self._own is not None:
+            data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
+            if data is not None and not data.startswith(RESERVED):
+                return data
+            raise BadValueError(
+                f"{_named(value, key)} is not written: {'it begins as a mark' if data else why}"
+            )
+        try:
+            return self._default.dumps_plain(value)
+        except Exception as problem:
+            cure = "give `load` a return type, or pass that type or your own functions as `serializer`"
+            message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {cure}"
+            raise BadValueError(message) from problem
+
     def decode(self, data: bytes) -> Any:
         """May raise any exception; the value then counts as missing."""
         if data == ABSENT:

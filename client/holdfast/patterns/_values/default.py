@@ -58,6 +58,19 @@ class DefaultSerializer:
             raise ValueError("it would come back changed")
         return data
 
+    def dumps_plain(self, value: Any) -> bytes:
+        """Plain JSON, which the return type converts back. May raise any exception."""
+        if _is_plain(value):
+            if (data := self.dumps(value)).startswith(RESERVED):
+                raise ValueError("JSON has no such number")
+            return data
+        data = typed.write_plain(value)
+        with contextlib.suppress(Exception):
+            copy = self.loads(data)
+            if type(copy) is type(value) and (copy == value or Tree(value).describes(copy)):
+                return data
+        raise ValueError("it would come back changed")
+
     def loads(self, data: bytes) -> Any:
         """May raise any exception."""
         if data.startswith(self._typed_mark) and self._tries_typed:

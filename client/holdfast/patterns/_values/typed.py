@@ -53,6 +53,17 @@ def write(value: Any) -> bytes:
     return msgspec.json.encode(value)
 
 
+def write_plain(value: Any) -> bytes:
+    """As `write`, also for pydantic's models."""
+
+    def fields(model: Any) -> Any:
+        if not hasattr(model, "model_dump"):
+            raise TypeError(f"it holds an object of type {type(model).__qualname__}")
+        return model.model_dump(mode="json", by_alias=True)
+
+    return msgspec.json.encode(value, enc_hook=fields)
+
+
 def _refuse(_: bytes) -> Any:
     raise ValueError("plain JSON cannot be read as this type")
 

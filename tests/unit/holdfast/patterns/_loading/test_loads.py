@@ -10,6 +10,7 @@ import math
 import random
 from collections import Counter
 from contextvars import ContextVar
+from types import MappingProxyType
 
 import pytest
 from holdfast import Outcome
@@ -37,6 +38,8 @@ snapshot = ContextVar("snapshot", default=None)
 class World:
     """Rows are numbers that only grow. `least` has, for each process, those that it must see."""
 
+    options = MappingProxyType({})
+
     def __init__(self, seed, monkeypatch):
         self.rng, self.rows, self.wrong = random.Random(seed), Counter(), []
         self.clients = [FakeClient() for _ in range(2)]
@@ -61,6 +64,7 @@ class World:
             tags=lambda key: ["tag"] * (key in TAGGED),
             concurrency=2,
             cache_timeout=30,
+            **self.options,
         )
 
     async def delay(self):

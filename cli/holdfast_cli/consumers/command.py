@@ -1,0 +1,202 @@
+"""`holdfast consumer ...`: manages the consumers of a namespace's changes, and prints what waits for one."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from holdfast_cli.commands import (
+    InterruptedCommandError,
+    Options,
+    cluster_options,
+    namespace_option,
+    note,
+    noun,
+    verb,
+)
+from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.output import (
+    age_text,
+    bytes_field,
+    bytes_text,
+    parse_bytes,
+    print_json,
+    print_json_line,
+    print_table,
+    size_text,
+)
+from holdfast_cli.parameters import BYTES
+
+if TYPE_CHECKING:
+    from holdfast.changes import ChangePage, Consumer
+    from holdfast.client import Client
+
+EXAMPLES = """
+# Keep the changes of the orders, then print and confirm them as they come
+$ holdfast consumer create search --prefix order/
+$ holdfast consumer read search --confirm --follow -o json
+"""
+_CREATE = """
+# First the orders that exist, then their changes
+$ holdfast consumer create search --prefix order/ --copy
+"""
+_LIST = "# Who is behind\n$ holdfast consumer list"
+_READ = """
+# Look at what waits; it stays in the queue
+$ holdfast consumer read search
+
+# Print and confirm changes until Ctrl-C, one JSON object per line
+$ holdfast consumer read search --confirm --follow -o json
+"""
+_DROP = "# Remove a consumer, with the changes that wait for it\n$ holdfast consumer drop search --discard"
+_COLUMNS = ("NAME", "PREFIX", "STORES", "WAITING", "REFUSED", "OLDEST", "SIZE", "FULL", "COPYING")
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "consumer", "Keeps the changes of a namespace until they are confirmed.", EXAMPLES)
+    verb(group, "create", _CREATE)(create)
+    verb(group, "list", _LIST)(list_consumers)
+    verb(group, "read", _READ)(read)
+    verb(group, "drop", _DROP)(drop)
+
+
+@click.argument("name")
+@click.option("--prefix", default="", help="Only the keys that start with this. Default: all.")
+@click.option("--copy", is_flag=True, help="It first gets the keys that exist.")
+@click.option("--stores", is_flag=True, help="It writes to a database: it gets only writes and removals.")
+@click.option("--queue-size", type=BYTES, help="Of its queue in each shard. Default: 64MiB.")
+@click.option("--start-over", is_flag=True, help="With --copy: drop a full queue, and copy the keys again.")
+@namespace_option
+@cluster_options
+def create(
+    options: Options, name: str, prefix: str, copy: bool, stores: bool, queue_size: int | None,
+    start_over: bool, namespace: str,
+) -> None:  # fmt: skip
+    """Adds a consumer, or changes the size of its queue.
+
+    Its queue keeps the latest change of each key until it is confirmed. While the queue is full, writes to
+    the prefix are refused, unless --start-over is given. So drop a consumer that nobody reads.
+    """
+    if start_over and (stores or not copy):
+        raise click.UsageError("--start-over would lose changes without --copy, or with --stores")
+    raw = parse_bytes(prefix)
+    created = ask_cluster(
+        options, namespace, None,
+        lambda client: client.changes.create(
+            name, prefix=raw, copies=copy, stores=stores, bytes_max=queue_size, starts_over=start_over
+        ),
+        writes=True,
+    )  # fmt: skip
+    if options.is_json:
+        print_json(_settings(created))
+    else:
+        click.echo(f"consumer {name} gets the changes of {bytes_text(raw) or 'all keys'} in {namespace}")
+
+
+@namespace_option
+@cluster_options
+def list_consumers(options: Options, namespace: str) -> None:
+    """Lists the consumers, and what waits for each. The figures are up to a few seconds old."""
+    found = ask_cluster(options, namespace, None, lambda client: client.changes.list())
+    if options.is_json:
+        print_json([{**_settings(each), "backlog": each.backlog._asdict()} for each in found])
+    else:
+        print_table(_COLUMNS, map(_cells, found))
+
+
+@click.argument("name")
+@click.option("--confirm", is_flag=True, help="Remove the changes from the queue once they are printed.")
+@click.option("--follow", is_flag=True, help="With --confirm: go on until Ctrl-C.")
+@click.option("--refused", is_flag=True, help="Only the changes that are set aside, with the reasons.")
+@namespace_option
+@cluster_options
+def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool, namespace: str) -> None:
+    """Prints the changes that wait for a consumer.
+
+    Each line is the event, the revision, the key and the value. Events: PUT, DELETED, EXPIRED, EVICTED.
+    There is no order between keys. What you confirm, no other reader of this consumer gets: do not confirm
+    for the consumer of a job.
+    """
+    if follow and (refused or not confirm):
+        raise click.UsageError(
+            "--follow needs --confirm, or a change would come again, and excludes --refused"
+        )
+
+    async def show(page: ChangePage) -> None:
+        _print_page(options, page)
+
+    async def work(client: Client) -> None:
+        if confirm:
+            await client.changes.follow(name, show, once=not follow, refused=refused)
+            return
+        page = None
+        while page is None or page.next:
+            page = await client.changes.take(name, start=page.next if page else b"", refused=refused)
+            await show(page)
+
+    with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is its normal end
+        ask_cluster(options, namespace, None, work)
+
+
+@click.argument("name")
+@click.option("--discard", is_flag=True, help="Also if changes wait for it. They are lost.")
+@namespace_option
+@cluster_options
+def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
+    """Removes a consumer and its queue. For the consumer of a job, use `holdfast job delete`."""
+
+    async def work(client: Client) -> bool:
+        names = [each.name for each in await client.changes.list()]
+        await client.changes.drop(name, discard=discard)
+        if name not in names:
+            note(f"namespace {namespace} had no consumer {name}; it has: {', '.join(names) or 'none'}")
+        return name in names
+
+    existed = ask_cluster(options, namespace, None, work, writes=True)
+    if options.is_json:
+        print_json({"name": name, "dropped": existed})
+    elif existed:
+        click.echo(f"dropped consumer {name}")
+
+
+def _settings(consumer: Consumer) -> dict[str, Any]:
+    names = ("name", "id", "stores", "copies", "bytes_max", "starts_over")
+    return {name: getattr(consumer, name) for name in names} | bytes_field("prefix", consumer.prefix)
+
+
+def _cells(consumer: Consumer) -> list[object]:
+    backlog = consumer.backlog
+    return [
+        consumer.name,
+        bytes_text(consumer.prefix),
+        consumer.stores,
+        backlog.keys,
+        backlog.refused,
+        age_text(backlog.oldest_ms / 1000) if backlog.keys else None,
+        size_text(backlog.bytes),
+        f"{backlog.fullness:.0%}",
+        bool(backlog.copying_shards),
+    ]
+
+
+def _print_page(options: Options, page: ChangePage) -> None:
+    for change in page.changes:
+        if options.is_json:
+            value = {} if change.value is None else bytes_field("value", change.value)
+            fields = {"event": change.kind.name, **bytes_field("key", change.key), **value}
+            rest = {
+                "revision": change.revision,
+                "ttl_ms": change.ttl_ms or None,
+                "refusal": change.refusal or None,
+            }
+            print_json_line(fields | rest)
+            continue
+        cells = [change.kind.name.ljust(8), str(change.revision), bytes_text(change.key)]
+        if change.value is not None:
+            cells.append(bytes_text(change.value))
+        if change.refusal:
+            cells.append(f"refused: {change.refusal!r}")
+        click.echo("\t".join(cells))

@@ -1,0 +1,232 @@
+"""The change queues of `holdfast.testing`. They follow the fake's history, and are never full.
+
+tests/integration/test_sdk_changes.py runs the same tests against them and against nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.retry import UNSTORED
+from holdfast.changes._results import Change
+from holdfast.errors import Reason, error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import ShardMap
+from holdfast.types import EventKind
+from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
+from holdfast.v1 import changes_pb2 as pb
+
+CONSUMERS_MAX: Final = 4
+METHODS: Final = {"Take": "take", "Confirm": "confirm", "Wait": "wait", "ListNamespaces": "list"}
+
+
+@dataclass
+class _Queue:
+    """copied_to: the first copy has reached this key; None: it has ended."""
+
+    consumer: types_pb2.Consumer
+    copied_to: bytes | None
+    changes: dict[bytes, Change] = field(default_factory=dict)
+
+    def stores(self, key: bytes) -> bool:
+        return self.consumer.stores and key.startswith(self.consumer.prefix)
+
+
+class FakeChanges:
+    """`_client.Service` over a `FakeBackend`, which runs its operations through `apply`."""
+
+    incarnation = 1
+
+    def __init__(self, backend: Any, namespace: str) -> None:
+        self._backend, self._namespace = backend, namespace
+        self._queues: dict[str, _Queue] = {}
+        self._created = 0
+        self._revision = 0  # up to which the history is queued
+
+    @property
+    def _store(self) -> Any:
+        return self._backend.store
+
+    @property
+    def map(self) -> ShardMap:
+        found: ShardMap = self._backend.map
+        return found
+
+    @property
+    def stored_prefixes(self) -> tuple[bytes, ...]:
+        return tuple(queue.consumer.prefix for queue in self._queues.values() if queue.consumer.stores)
+
+    # ---- changes in ----
+
+    def apply(self, operation: wire.OperationMessage, now_ms: int) -> wire.Result:
+        """As `FakeStore.apply`."""
+        store, queues, txn = self._store, self._queues.values(), operation.txn
+        store.expire(now_ms)
+        self._follow_history()
+        steps: Any = [operation]
+        if operation.HasField("txn"):
+            steps = txn.then if all(map(store.holds, txn.compares)) else txn.otherwise
+        cached = {step.key for step in steps if step.put.cached or step.increment.cached}
+        if any(queue.stores(key) and key in queue.changes for queue in queues for key in cached):
+            raise error(Reason.BUSY, "a change of the key is not in the database yet", field=UNSTORED)
+        result: wire.Result = store.apply(operation, now_ms)
+        removed = [step.key for step in steps if step.delete.removes and not result.HasField("error")]
+        if removed and queues and store.revision == self._revision:  # absent keys have no event
+            result.revision = store.revision = store.revision + 1
+        for queue in queues:
+            for key in filter(queue.stores, removed):
+                queue.changes[key] = Change(EventKind.DELETED, key, None, store.revision)
+        self._follow_history(cached)
+        return result
+
+    def _follow_history(self, cached: Any = ()) -> None:
+        events, self._revision = self._store.events_after(self._revision), self._store.revision
+        for kind, key, value, revision, previous, deadline_ms in events:
+            for queue in self._queues.values():
+                is_write = kind is EventKind.PUT and key not in cached
+                if not key.startswith(queue.consumer.prefix) or (queue.consumer.stores and not is_write):
+                    continue
+                # Until it is taken, `ttl_ms` holds the deadline.
+                change, before = Change(kind, key, value, revision, deadline_ms), queue.changes.get(key)
+                if kind is EventKind.TOUCHED:
+                    change = change._replace(kind=EventKind.PUT, value=previous)
+                elif kind in (EventKind.EXPIRED, EventKind.EVICTED) and before is not None:
+                    change = change._replace(value=before.value)
+                queue.changes[key] = change
+
+    # ---- the methods ----
+
+    async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
+        del place
+        await asyncio.sleep(0)
+        name = METHODS.get(method) or ("drop" if request.drop_consumer else "create")
+        with self._backend.calling(f"changes.{name}"):
+            self._follow_history()
+            return await getattr(self, f"_{name}")(request, timeout_s)
+
+    async def _create(self, request: Any, _: float) -> Any:
+        asked = request.set_consumer
+        asked.bytes_max = asked.bytes_max or 64 << 20
+        if known := self._queues.get(asked.name):
+            asked.id, known.consumer.bytes_max = known.consumer.id, asked.bytes_max
+            if asked != known.consumer:
+                raise invalid("set_consumer", f"consumer {asked.name} has other settings: drop it first")
+        elif len(self._queues) >= CONSUMERS_MAX:
+            raise invalid("set_consumer", f"a namespace has at most {CONSUMERS_MAX} consumers")
+        else:
+            asked.id = self._created = self._created + 1
+            self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None)
+        return placement_pb2.SetNamespaceResponse(namespace=placement_pb2.Namespace(consumers=[asked]))
+
+    async def _drop(self, request: Any, _: float) -> None:
+        name = request.drop_consumer
+        if name in self._queues and self._queues[name].changes and not request.discard_changes:
+            raise invalid("drop_consumer", f"consumer {name} has changes that are not confirmed")
+        self._queues.pop(name, None)
+
+    async def _list(self, *_: object) -> Any:
+        response = placement_pb2.ListNamespacesResponse()
+        consumers = response.namespaces.add(name=self._namespace).consumers
+        for queue in self._queues.values():
+            consumers.append(queue.consumer)
+            figures = consumers[-1].figures
+            figures.refused = sum(bool(change.refusal) for change in queue.changes.values())
+            figures.keys = len(queue.changes) - figures.refused
+            figures.copying_shards = queue.copied_to is not None
+        return response
+
+    def _queue(self, name: str, number: int) -> _Queue:
+        if name not in self._queues or number not in (0, self._queues[name].consumer.id):
+            raise error(Reason.UNKNOWN_CONSUMER, f"{name!r} is no consumer of namespace {self._namespace}")
+        return self._queues[name]
+
+    def _waiting(self, request: Any) -> list[Change]:
+        queue = self._queue(request.consumer, request.consumer_id)
+        found = dict(queue.changes)
+        for key, (value, revision, deadline_ms) in self._store.keys.items() if queue.consumer.copies else ():
+            if (
+                queue.copied_to is not None
+                and key >= queue.copied_to
+                and key.startswith(queue.consumer.prefix)
+            ):
+                found.setdefault(key, Change(EventKind.PUT, key, value, revision, deadline_ms))
+        keys = KeyRange(getattr(request, "from"), request.until)
+        return [
+            found[key] for key in sorted(found) if key in keys and bool(found[key].refusal) == request.refused
+        ]
+
+    async def _take(self, request: Any, timeout_s: float) -> Any:
+        if request.receipt:
+            await self._confirm(request, timeout_s)
+            self._backend.watches.deliver()
+        await self._until(lambda: bool(self._waiting(request)), request.wait_ms / 1000)
+        queue, waiting, now_ms = self._queues[request.consumer], self._waiting(request), self._backend.now_ms
+        changes, rest = waiting[: request.limit], waiting[request.limit :]
+        following, is_copy = rest[0].key if rest else b"", queue.copied_to is not None and not request.refused
+        seen = [(change.key.hex(), change.revision, change.refusal) for change in changes]
+        receipt = json.dumps(
+            [request.consumer, queue.consumer.id, seen, following.hex() if is_copy else None]
+        )
+        return pb.ChangesTakeResponse(
+            changes=[_message(change, now_ms) for change in changes],
+            places=cache_pb2.Places(start=getattr(request, "from"), end=following or request.until),
+            is_copy=is_copy,
+            receipt=receipt.encode() if changes or is_copy else b"",
+            next=following,
+            incarnation=self.incarnation,
+            complete_ms=now_ms,
+            consumer_id=queue.consumer.id,
+        )
+
+    async def _confirm(self, request: Any, _: float) -> Any:
+        name, number, seen, copied_to = json.loads(request.receipt)
+        queue, confirmed = self._queue(name, number), 0
+        reasons = {each.key: each.reason for each in request.refusals}
+        for text, revision, refusal in seen:
+            key = bytes.fromhex(text)
+            change = queue.changes.get(key)
+            if change is None and key in reasons and (record := self._store.keys.get(key)):  # only copied
+                change = Change(EventKind.PUT, key, *record)
+            if change is not None and (change.revision, change.refusal) == (revision, refusal):
+                confirmed += 1
+                queue.changes[key] = change._replace(refusal=reasons.get(key, ""))
+                if key not in reasons:
+                    del queue.changes[key]
+        if copied_to is not None and queue.copied_to is not None:
+            queue.copied_to = bytes.fromhex(copied_to) or None
+        return pb.ChangesConfirmResponse(confirmed=confirmed)
+
+    async def _wait(self, request: Any, timeout_s: float) -> None:
+        def is_stored() -> bool:
+            storing = [queue for queue in self._queues.values() if queue.stores(request.key)]
+            if not storing:
+                raise error(Reason.UNKNOWN_CONSUMER, f"no consumer stores {request.key!r}")
+            waiting = [queue.changes[request.key] for queue in storing if request.key in queue.changes]
+            if refusal := next((change.refusal for change in waiting if change.refusal), ""):
+                raise error(Reason.NOT_STORED, f"the database has refused it: {refusal}")
+            return not waiting
+
+        if not await self._until(is_stored, timeout_s):
+            raise error(Reason.DEADLINE, f"{request.key!r} still waits in a queue")
+
+    async def _until(self, holds: Callable[[], bool], limit_s: float) -> bool:
+        """Waits in real time: another task is to make it true."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                while not (holds() or self._backend.closed):
+                    self._backend.watches.waiting.append(woken := asyncio.get_running_loop().create_future())
+                    await woken
+                    self._follow_history()
+        return holds()
+
+
+def _message(change: Change, now_ms: int) -> cache_pb2.Change:
+    left_ms = change.ttl_ms and max(1, change.ttl_ms - now_ms)
+    return cache_pb2.Change(**change._replace(ttl_ms=left_ms)._asdict())

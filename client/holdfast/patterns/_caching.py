@@ -1,0 +1,47 @@
+"""Keeps what is only cached out of the database of write-behind. Also for `holdfast warm`.
+
+Nodes tell their clients which prefixes a consumer stores. Only writes under such a prefix get the flag
+`cached`. So all others keep their short paths, and older nodes never see the flag.
+"""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+
+from holdfast._bulk.ranges import Backend
+from holdfast._session.call import Answer
+from holdfast._shared.protocol import wire
+from holdfast.client import Client
+
+
+def caching(client: Client) -> Client:
+    """The client for one put, compare-and-set, increment or transaction that must not reach a database.
+
+    Such a write fails with `retry.is_unstored` while the key has a change that is not in the database yet.
+    """
+    if client._backend.stored_prefixes(client.namespace) == ():
+        return client
+    flagging = copy.copy(client)
+    flagging._backend = _Flagging(client._backend)  # type: ignore[assignment]  # these writes only submit
+    return flagging
+
+
+async def is_stored(client: Client, key: bytes) -> bool:
+    """Whether a consumer stores the key. Waits for the first connection. Raises HoldfastError."""
+    await client._backend.wait_for_cluster(client.timeout_s)
+    return key.startswith(client._backend.stored_prefixes(client.namespace) or ())
+
+
+class _Flagging:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    async def submit(
+        self, namespace: str, where: bytes, key: bytes, kind: wire.Kind, level: Any, timeout_s: float
+    ) -> Answer:
+        await self._backend.wait_for_cluster(timeout_s)
+        prefixes = self._backend.stored_prefixes(namespace) or ()
+        if where.startswith(prefixes):
+            kind = wire.as_cached(kind)
+        return await self._backend.submit(namespace, where, key, kind, level, timeout_s)

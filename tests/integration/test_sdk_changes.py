@@ -1,0 +1,353 @@
+"""`client.changes`, and the patterns beside a consumer that stores. Most tests also run on the fake."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import datetime as dt
+import itertools
+import json
+import re
+import threading
+from contextlib import closing
+
+import holdfast
+import pytest
+from click.testing import CliRunner
+from holdfast import EventKind, HoldfastError, Reason, Step
+from holdfast._shared.cached_values import LOADING
+from holdfast.patterns import BadValueError, BlockingCached, Cached, Lock, NotStoredError, RateLimit
+from holdfast.testing import FakeBlockingClient
+from holdfast_cli.app import root
+
+from tests.integration.process_cluster import ROOT, ProcessCluster, eventually
+from tests.integration.secured_cluster import command
+
+PUT, DELETED = EventKind.PUT, EventKind.DELETED
+NUMBERS = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with closing(ProcessCluster(tmp_path_factory.mktemp("sdk-changes"))) as started:
+        started.start(init=True)
+        command(started, "plan pause merge balance split-by-load")
+        command(started, "namespace create shop --noevict")
+        yield started
+
+
+@pytest.fixture
+def real(cluster):
+    with holdfast.connect_blocking(cluster.endpoints, namespace="shop", timeout_s=60) as client:
+        yield client
+        for consumer in client.changes.list():
+            client.changes.drop(consumer.name, discard=True)
+        client.delete_range(prefix="")
+
+
+@pytest.fixture(params=["nodes", "fake"])
+def client(request):
+    if request.param == "nodes":
+        yield request.getfixturevalue("real")
+    else:
+        with FakeBlockingClient() as fake:
+            yield fake
+
+
+def storing(client, prefix=""):
+    """Creates the consumer `db`, and waits until the client has been told of it."""
+    client.changes.create("db", prefix=prefix, stores=True)
+    eventually(lambda: client._client._backend.stored_prefixes(client.namespace), "the news of the consumer")
+
+
+def drained(client, name="db", refusing=(), **how):
+    """Confirms one round, and returns its changes."""
+    found = {}
+
+    def handle(page):
+        found.update((change.key.decode(), change.value) for change in page.changes)
+        return {change.key: "too long" for change in page.changes if change.key.decode() in refusing}
+
+    client.changes.follow(name, handle, once=True, **how)
+    return found
+
+
+def reason_of(call, *arguments, **named):
+    with pytest.raises(HoldfastError) as raised:
+        call(*arguments, **named)
+    return raised.value.reason
+
+
+# ---- consumers ----
+
+
+def test_a_consumer_gets_a_copy_and_then_the_latest_change_of_each_key(client):
+    """Pages are smaller than the copy, so that some are read ahead."""
+    client.put_many({f"a/{n}": "old" for n in range(25)} | {"b": "other"})
+    client.changes.create("c", prefix="a/", copies=True)
+    assert drained(client, "c", limit=10) == {f"a/{n}": b"old" for n in range(25)}
+
+    client.put("a/1", "new")
+    client.put("a/1", "newest")
+    client.delete("a/2")
+    page = client.changes.take("c")
+    assert [change[:3] for change in page.changes] == [(PUT, b"a/1", b"newest"), (DELETED, b"a/2", None)]
+    client.put("a/2", "again")
+    assert client.changes.confirm(page) == 1
+    assert drained(client, "c") == {"a/2": b"again"}
+    assert drained(client, "c") == {}
+
+
+def test_a_page_whose_handler_raises_stays_in_the_queue(client):
+    """The caller gets the exception itself. So does one who refuses a key that the page does not have."""
+    client.changes.create("c")
+    client.put("k", "v")
+
+    with pytest.raises(ZeroDivisionError):
+        client.changes.follow("c", lambda page: 1 / 0)
+    with pytest.raises(holdfast.InvalidError, match="not a key of the page"):
+        client.changes.follow("c", lambda page: {"K": "a mistake"})
+    assert drained(client, "c") == {"k": b"v"}
+
+
+def test_a_consumer_that_was_dropped_and_created_again_is_not_followed(client):
+    """The changes in between would be missing."""
+    first = client.changes.create("c")
+    client.changes.drop("c", discard=True)
+    client.changes.create("c")
+
+    assert reason_of(client.changes.follow, first, print) is Reason.UNKNOWN_CONSUMER
+
+
+def test_only_a_removal_deletes_a_row(client):
+    """Also in a transaction, for an absent key, and for a device."""
+    client.put_many({"deleted": "v", "removed": "v"})
+    client.devices.update("lamp", {"on": True})
+    storing(client)
+
+    client.delete("deleted")
+    assert client.remove("removed")
+    assert not client.remove("absent")
+    client.txn([], [Step.remove("step")])
+    client.devices.delete("lamp")
+
+    assert drained(client) == dict.fromkeys(["removed", "absent", "step", "lamp"])
+
+
+def test_a_wait_ends_with_the_fate_of_the_write(client):
+    """It is stored, refused, still queued, or of a key that nobody stores."""
+    storing(client, "a/")
+    good, bad = client.put("a/good", "v"), client.put("a/bad", "v")
+    assert reason_of(client.changes.wait, "a/good", good.revision, timeout_s=0.2) is Reason.DEADLINE
+    assert reason_of(client.changes.wait, "b") is Reason.UNKNOWN_CONSUMER
+
+    drained(client, refusing={"a/bad"})
+    client.changes.wait("a/good", good.revision)
+    with pytest.raises(holdfast.RefusedError, match="too long"):
+        client.changes.wait("a/bad", bad.revision)
+    assert drained(client) == {}
+    assert drained(client, refused=True) == {"a/bad": b"v"}
+    client.changes.wait("a/bad", bad.revision)
+
+
+# ---- patterns ----
+
+
+@dataclasses.dataclass
+class Order:
+    total: int
+    day: dt.date
+
+
+def test_nothing_that_patterns_write_reaches_a_consumer_that_stores(client, cluster, tmp_path):
+    """Its prefix covers all keys. The client was connected before the consumer existed."""
+    cache = BlockingCached(client, prefix="c/", ttl=60, load=lambda key: f"row {key}", tags=lambda key: ["t"])
+    storing(client)
+
+    async def guard(inner):
+        async with Lock(inner, "job").hold():
+            assert await RateLimit(inner, prefix="calls", limit=5, per=60).take("alice")
+
+    assert cache.get_many([1, 2]) == ["row 1", "row 2"]
+    cache.set(3, "set")
+    assert [cache.fetch(key).source for key in (1, 3)] == ["cluster"] * 2
+    cache.invalidate(1)
+    cache.invalidate_tags("t")
+    cache.invalidate_all()
+    client.run(guard)
+    (rows := tmp_path / "rows.jsonl").write_text('{"key": "warm", "value": "v"}')
+    assert command(cluster, f"warm --file {rows} --ttl 1m -n shop")["added"] == 1
+
+    assert drained(client) == {}
+
+
+def test_a_cache_writes_plain_json_and_removes_rows(client):
+    """A hit has the loader's type again. A value that would lose its type is refused."""
+
+    def load(key) -> Order | None:
+        raise AssertionError("all are hits")
+
+    orders = BlockingCached(client, prefix="o/", ttl=60, load=load, write_behind=True)
+    order = Order(5, dt.date(2030, 1, 2))
+    assert reason_of(orders.set, 1, order) is Reason.UNKNOWN_CONSUMER
+    storing(client, "o/")
+
+    orders.set(1, order, ttl=30)
+    orders.remove(2)
+    assert orders.get(1) == order
+    with pytest.raises(BadValueError, match="return type"):
+        BlockingCached(client, prefix="o/", ttl=60, write_behind=True).set(3, order)
+    orders.invalidate(1)
+
+    assert drained(client) == {"o/1": b'{"total":5,"day":"2030-01-02"}', "o/2": None}
+
+
+@pytest.mark.parametrize("change", ["write", "removal", "refresh"])
+def test_a_load_waits_for_the_change_that_is_queued(client, change):
+    """The row is old until the consumer has run. The cache does not know of write-behind by an option."""
+    table, loaded = {"1": "old"}, []
+    storing(client, "o/")
+
+    async def load(key):
+        loaded.append(table.get(key))
+        return loaded[-1]
+
+    async def scenario(inner):
+        cache = Cached(inner, prefix="o/", ttl=0.05, stale_for=600, load=load)
+        await (inner.remove("o/1") if change == "removal" else inner.put("o/1", '"new"', ttl=600))
+        if change == "write":
+            await cache.invalidate("1")  # as an eviction or an expiry
+        is_waiting, wait = asyncio.Event(), type(inner.changes).wait
+
+        async def observed(*arguments, **named):
+            is_waiting.set()
+            await wait(*arguments, **named)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(inner.changes), "wait", observed)
+            getting = asyncio.create_task(cache.get("1"))
+            await asyncio.wait_for(is_waiting.wait(), 30)
+        table["1"] = None if change == "removal" else "new"
+        await inner.changes.follow("db", lambda page: None, once=True)
+        value = await getting
+        await cache.settled()
+        return value
+
+    assert client.run(scenario) == table["1"]
+    assert loaded == [table["1"]]
+
+
+def test_a_key_whose_row_was_refused_is_not_loaded(client):
+    """The error has the reason of the database. A new write ends it."""
+    storing(client, "o/")
+    cache = BlockingCached(client, prefix="o/", ttl=60, load=lambda key: "old", write_behind=True)
+    cache.set(1, "bad")
+    drained(client, refusing={"o/1"})
+    assert cache.get(1) == "bad"
+    cache.invalidate(1)
+
+    with pytest.raises(NotStoredError, match="too long"):
+        cache.get(1)
+    cache.set(1, "good")
+    assert cache.get(1) == "good"
+
+
+def test_a_cache_with_write_behind_fails_without_its_cluster():
+    """It neither drops a write nor reads the database, although it has never been told of a consumer."""
+    with holdfast.connect_blocking("127.0.0.1:1", wait=False, timeout_s=0.2) as lost:
+        cache = BlockingCached(lost, prefix="o/", ttl=60, load=lambda key: "old", write_behind=True)
+        with pytest.raises(holdfast.RefusedError):
+            cache.set(1, "new")
+        with pytest.raises(NotStoredError):
+            cache.get(1)
+
+
+def test_the_marker_of_an_older_sdk_is_refused(real):
+    """It has no flag. Without a marker that SDK stores nothing, so no loaded row is written back."""
+    storing(real)
+
+    with pytest.raises(holdfast.RefusedError, match="SDK"):
+        real.compare_and_set("k", 0, LOADING)
+
+
+# ---- the command line ----
+
+
+def test_the_command_line_prints_and_confirms_changes(cluster, real):
+    """Without --confirm they stay. A --wait that fails does not say that nothing was changed."""
+
+    def read(*flags):
+        words = ["consumer", "read", "db", "-n", "shop", "-o", "json", "--endpoints", cluster.endpoints]
+        lines = CliRunner().invoke(root, [*words, *flags], catch_exceptions=False).stdout.splitlines()
+        return [(each["event"], each["key"], each.get("value")) for each in map(json.loads, lines)]
+
+    assert command(cluster, "consumer create db --prefix a/ --stores -n shop")["stores"]
+    assert [each["name"] for each in command(cluster, "consumer list -n shop")] == ["db"]
+    command(cluster, "put a/1 v -n shop")
+    command(cluster, "del a/2 --remove -n shop")
+    assert "changed in the cluster" in command(cluster, "put b v --wait -n shop", 1)["error"]
+    command(cluster, "del --prefix a/ --remove -n shop", 2)
+
+    assert read() == read("--confirm") == [("PUT", "a/1", "v"), ("DELETED", "a/2", None)]
+    assert read() == []
+    assert command(cluster, "consumer drop db --discard -n shop")["dropped"]
+
+
+def test_the_program_of_the_guide_works(cluster, capsys):
+    """The first block of docs/guide/changes.md."""
+    program = re.findall("```python\n(.*?)```", (ROOT / "docs/guide/changes.md").read_text(), re.DOTALL)[0]
+    exec(program.replace("127.0.0.1:7400", cluster.endpoints), {})
+
+    assert "PUT b'order/7'" in capsys.readouterr().out
+
+
+# ---- faults ----
+
+
+def test_the_loop_outlasts_a_split_a_merge_and_a_lost_node(cluster):
+    """When all is complete up to a time after the last write, the copy equals the keys."""
+    command(cluster, "namespace create busy --hashed --shards 2")
+    copy, written, rounds, stop = {}, {}, [], threading.Event()
+
+    def handle(page):
+        copy.update((change.key, change.value) for change in page.changes)
+
+    def on_round(done):
+        rounds.append(done)
+        if stop.is_set():
+            raise InterruptedError
+
+    def follow():
+        with pytest.raises(InterruptedError):
+            client.changes.follow("c", handle, on_round=on_round, limit=50)
+
+    def write():
+        written.update({b"%d" % key: b"%d" % next(NUMBERS) for key in range(300)})
+        client.put_many(written)
+
+    def reshape(line):
+        write()
+        eventually(lambda: "error" not in command(cluster, f"{line} --wait", None), line)
+        write()
+
+    def groups():
+        return [shard["group"] for shard in command(cluster, "shard list -n busy")]
+
+    with holdfast.connect_blocking(cluster.endpoints, namespace="busy", timeout_s=60) as client:
+        client.changes.create("c")
+        (thread := threading.Thread(target=follow)).start()
+        try:
+            reshape(f"shard split {groups()[0]} --middle")
+            eventually(lambda: len({each.places.start for each in rounds}) == 3, "a range for the new shard")
+            reshape("shard merge {1} {2}".format(*groups()))
+            cluster.nodes[command(cluster, "shard list -n busy")[0]["leader"] or 1].kill()
+            write()
+            written_ms = max(client.changes.take("c", limit=1).complete_ms, rounds[-1].complete_ms)
+            eventually(lambda: rounds[-1].all_complete_ms > written_ms, "complete rounds")
+            assert copy == written
+        finally:
+            stop.set()
+            thread.join()
+            for node in cluster.nodes.values():
+                if not node.is_running():
+                    node.start()
