@@ -147,8 +147,12 @@ def left_behind(fleet: Fleet, options) -> list[str]:
     settings = dict([*settings.items()][: options.fields])
     print(f"desired {len(dumps(settings))} B, whole document {len(dumps(settings) * 2 + dumps(LABELS))} B")
     now_ms = int(1000 * time.time())
+    fleet.client.devices.sync("home")
+    stored = fleet.client.get("home")
+    fleet.client.delete("home")
+    home = Document("home", stored.value, stored.revision, 0).record.home
     value = patched(
-        Document("", b"", 0, now_ms), desired=settings, reported=settings, labels=LABELS
+        Document("", b"", 0, now_ms, home), desired=settings, reported=settings, labels=LABELS
     ).encoded()
     # All devices know revision 1, so one value serves for all. The first batch raises each shard above it.
     filled(fleet.client, BATCH, value)

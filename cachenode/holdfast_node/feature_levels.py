@@ -36,6 +36,7 @@ FEATURES: Final = {
         "a switch to noevict cannot be undone by a merge or by a node that has missed it",
         "queues of changes",
         "jobs, which only the administrators of their namespace can write",
+        "mirrors of namespaces in other clusters",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -54,6 +55,7 @@ LIMITS_LEVEL: Final = 4
 EVICTION_LEVEL: Final = 4
 QUEUES_LEVEL: Final = 4
 JOBS_LEVEL: Final = 4
+MIRRORS_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

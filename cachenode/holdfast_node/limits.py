@@ -169,6 +169,8 @@ DELETE_KEYS_MAX: Final = ENTRY_KEYS_MAX
 # Keys that a range delete may examine. In a hashed namespace the keys to delete are mixed with others. Beyond
 # it the next page continues; without `paged`: TOO_MANY_KEYS.
 DELETE_VISITS_MAX: Final = 4 * ENTRY_KEYS_MAX
+# Ranges of a mirror's shard that differ in their last page. Beyond it, pages must join some: TOO_MANY_KEYS.
+MIRROR_RANGES_MAX: Final = 16 * KIB
 EXPIRE_KEYS_MAX: Final = ENTRY_KEYS_MAX
 EVICT_KEYS_MAX: Final = ENTRY_KEYS_MAX
 TOUCH_KEYS_MAX: Final = ENTRY_KEYS_MAX
@@ -204,6 +206,7 @@ KEY_OVERHEAD_BYTES: Final = 64
 # A dict of 512 keys is copied in about 5 us (at the first write after a freeze) and split in about 100 us.
 BUCKET_KEYS_MAX: Final = 512
 BUDGET_BYTES_DEFAULT: Final = 256 * MIB
+BUDGET_BYTES_MAX: Final = MIB * MIB
 CONSUMERS_MAX: Final = 4
 """Of the changes of one namespace."""
 QUEUE_BYTES_DEFAULT: Final = 64 * MIB

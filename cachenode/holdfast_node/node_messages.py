@@ -26,7 +26,7 @@ from holdfast.shardmap import ShardMap
 from holdfast.units import Units
 from holdfast.v1 import types_pb2
 
-from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.policy import NO_MIRROR, Consumer, Mirror
 from holdfast_node.cache.results import QueueFigures
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.namespace_limits import NO_LIMITS, Limits, limits_message, read_limits
@@ -270,11 +270,18 @@ class NamespaceMetadata(NamedTuple):
     limits: Limits = NO_LIMITS
     eviction_policy: str = ""
     consumers: tuple[Consumer, ...] = ()
+    mirror: Mirror = NO_MIRROR
+    home: int = 0
 
     def fields(self) -> dict[str, Any]:
         """Its fields as protobuf messages take them."""
         consumers = map(Consumer.message, self.consumers)
-        return self._asdict() | {"limits": limits_message(self.limits), "consumers": consumers}
+        parts = {
+            "limits": limits_message(self.limits),
+            "consumers": consumers,
+            "mirror": self.mirror.message(),
+        }
+        return self._asdict() | parts
 
 
 class ClusterMetadata(NamedTuple):
@@ -624,7 +631,9 @@ def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
     nodes = tuple(_same(NodeMetadata, node) for node in message.nodes)
     spaces = tuple(
         _same(NamespaceMetadata, space)._replace(
-            limits=read_limits(space.limits), consumers=tuple(map(Consumer.of, space.consumers))
+            limits=read_limits(space.limits),
+            consumers=tuple(map(Consumer.of, space.consumers)),
+            mirror=Mirror.of(space.mirror),
         )
         for space in message.namespaces
     )

@@ -65,6 +65,7 @@ from holdfast_node.rpc.cache.queues import Queues
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.devices_service import DevicesService
 from holdfast_node.rpc.handlers import Handlers
+from holdfast_node.rpc.mirrors.service import MirrorsService
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
 from holdfast_node.rpc.placement.comparison import Comparison
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -517,6 +518,7 @@ class NodeParts:
             *for_devices,
             *self._cache.methods(),
             *ChangesService(context, queues, self._forwarder).methods(),
+            *MirrorsService(context, self._core, self._gateway, leader).methods(),
             *WatchService(context, self._forwarder).methods(),
             *placement.methods(),
             *AccessService(context, access).methods(),

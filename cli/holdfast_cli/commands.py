@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import os
 import textwrap
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -405,6 +405,15 @@ def run(
         raise InterruptedCommandError("interrupted") from None
     finally:
         work.close()  # if it never ran, Python would print a warning
+
+
+def note_age(ages_ms: Iterable[int | None]) -> None:
+    """Says how old the answers of a mirror may be. 0: from the primary; None or 2^32 - 1: not known."""
+    ages = set(ages_ms)
+    if ages & {None, 2**32 - 1}:
+        note("this cluster is not the primary, and may lack any number of changes")
+    elif age_ms := max(filter(None, ages), default=0):
+        note(f"this is a mirror: the answer may be up to {age_ms} ms old")
 
 
 def note(text: str) -> None:

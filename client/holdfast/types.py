@@ -57,6 +57,7 @@ class Served(NamedTuple):
 
     Attributes:
         level: the level of the answer. A BOUNDED read with `or_linearizable` may be served LINEARIZABLE.
+            A mirror serves no better than BOUNDED, and its age includes how far it is behind its primary.
         node: id of the node that answered.
         applied_index: the replica had applied the group's log up to this index.
         age_ms: upper bound of the data's age; None if unknown.

@@ -128,11 +128,8 @@ CACHE_BUGS = (
         (
             Edit(
                 "holdfast_node.shard.shard",
-                "from holdfast_node.cache.encoding.commands import ABORT, SEAL, UNSEAL, UnknownEntryError,"
-                " encode_seal_command\n",
-                "from holdfast_node.cache.encoding.commands import ABORT, EXPIRE, SEAL, UNSEAL\n"
-                "from holdfast_node.cache.encoding.commands import UnknownEntryError\n"
-                "from holdfast_node.cache.encoding.commands import encode_seal_command\n",
+                "    SET_POLICY,\n",
+                "    EXPIRE,\n    SET_POLICY,\n",
             ),
             Edit(
                 "holdfast_node.shard.shard",

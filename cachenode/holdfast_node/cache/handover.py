@@ -21,6 +21,7 @@ from holdfast.keys import KeyRange
 
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.mirror_state import MirrorState
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.sessions import Sessions
 
@@ -33,6 +34,7 @@ def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
     part.history = space.history.cut(start, end, source)
+    part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
     shares = zip(space.policy.slice, part.used(), space.used(), strict=True)
     sizes = [granted * own // max(1, used) for granted, own, used in shares]
@@ -54,9 +56,8 @@ def joined(
     whole.level = max(space.level for space in spaces)
     newest = max((space.policy for space in spaces), key=attrgetter("epoch"))
     if newest.epoch:  # a source may have been sealed before it learned of a consumer, or of `noevict`
-        whole.set_policy(
-            whole.policy._replace(eviction=newest.eviction, epoch=newest.epoch, consumers=newest.consumers)
-        )
+        settings = {name: getattr(newest, name) for name in ("eviction", "epoch", "consumers", "mirror")}
+        whole.set_policy(whole.policy._replace(**settings))
     whole.hand = spaces[0].hand
     shifts = [whole.stamp_ms - space.stamp_ms for space in spaces]
     for space, shift_ms in zip(spaces, shifts, strict=True):
@@ -70,4 +71,14 @@ def joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,
     )
+    _join_mirrors(whole, spaces)
     return whole, Sessions.joined(list(zip(tables, shifts, strict=True)))
+
+
+def _join_mirrors(whole: Keyspace, spaces: Sequence[Keyspace]) -> None:
+    """A source may have been sealed before it learned of the namespace's present part in a mirror."""
+    mirror = whole.policy.mirror
+    states = [space.mirrored.under(mirror, space.policy.mirror, whole.stamp_ms) for space in spaces]
+    whole.mirrored = MirrorState.joined(states)
+    if any(mirror.ends_watches(space.policy.mirror) for space in spaces):
+        whole.restart_history()

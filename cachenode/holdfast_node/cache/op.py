@@ -15,9 +15,11 @@ from typing import NamedTuple
 from holdfast.keys import KeyRange
 
 from holdfast_node import limits
+from holdfast_node.cache.policy import Mirror, Role
 
 # Kinds of operations, in the order of Operation.kind in cache.proto.
 GET, PUT, DELETE, COMPARE_AND_SET, INCREMENT, TOUCH, SCAN, TXN, GET_MANY, PUT_MANY = range(1, 11)
+MIRROR_STEP = 11
 KIND_NAMES = (
     "",
     "get",
@@ -30,6 +32,7 @@ KIND_NAMES = (
     "txn",
     "get",
     "put",
+    "mirror",
 )
 _READS = frozenset((GET, SCAN, GET_MANY))
 
@@ -70,6 +73,27 @@ class Transaction(NamedTuple):
     otherwise: tuple[Op, ...]
 
 
+class MirroredChange(NamedTuple):
+    """A change in a page for a mirror. kind: of its event."""
+
+    kind: int
+    key: bytes
+    value: bytes
+    ttl_ms: int
+
+
+class MirrorStep(NamedTuple):
+    """As holdfast.v1.MirrorStep."""
+
+    action: int
+    mirror: Mirror
+    changes: tuple[MirroredChange, ...] = ()
+    is_copy: bool = False
+    revision: int = 0
+    complete_ms: int = 0
+    asked_ms: int = 0
+
+
 class Columns(NamedTuple):
     """Gets, which have only `keys`, or puts without conditions. `ttls` is empty if no key expires."""
 
@@ -102,6 +126,7 @@ class Op(NamedTuple):
         meaning: 0, CACHED, REMOVAL or SET_ASIDE. In a TXN: 0 if no step has one.
         consumer: an id. It makes a SCAN a Take, and a delete of a range a Confirm of revision `if_revision`.
         refusals: of a Confirm: places, each with its reason.
+        step: MIRROR_STEP, which also has a `range`.
         many: GET_MANY, PUT_MANY.
     """
 
@@ -128,6 +153,7 @@ class Op(NamedTuple):
     meaning: int = 0
     consumer: int = 0
     refusals: tuple[tuple[bytes, str], ...] = ()
+    step: MirrorStep | None = None
     many: Columns | None = None
 
     @property
@@ -162,6 +188,8 @@ class Op(NamedTuple):
             return max(1, len(self.keys()))
         if self.many is not None:
             return len(self.many.keys)
+        if self.step is not None and not self.step.is_copy and self.step.mirror.role != Role.PROMOTING:
+            return max(1, len(self.step.changes))
         return 1 if self.range is None else limits.DELETE_KEYS_MAX
 
 

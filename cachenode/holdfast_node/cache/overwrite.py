@@ -45,7 +45,7 @@ def overwrites(
 
     `otherwise` applies those that are not plain overwrites.
     """
-    if space.has_full_queue:
+    if space.has_full_queue or space.is_read_only:
         return [otherwise(op, session) for op in ops]
     stamp_ms = space.stamp_ms
     has_queues = bool(space.queues)

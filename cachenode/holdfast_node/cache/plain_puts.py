@@ -93,7 +93,7 @@ def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: Colu
     stamp_ms, count, sequences = space.stamp_ms, len(puts.keys), puts.sequences
     size = sum(map(len, puts.keys)) + sum(map(len, puts.values)) + count * (HEADER_BYTES + RECORD_OVERHEAD)
     return (
-        not (session.shared or space.has_full_queue)
+        not (session.shared or space.has_full_queue or space.is_read_only)
         and stamp_ms <= min(puts.not_afters)
         and max(puts.not_afters) <= stamp_ms + NOT_AFTER_AHEAD_MS_MAX
         and min(sequences) >= session.mark

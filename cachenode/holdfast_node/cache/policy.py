@@ -82,6 +82,73 @@ class Consumer(NamedTuple):
         return cls(*(getattr(message, name) for name in cls._fields))
 
 
+class Role(IntEnum):
+    """As holdfast.v1.Mirror.Role."""
+
+    NONE, FOLLOWING, PROMOTING, PROMOTED, LEASED, SUPERSEDED = range(6)
+
+
+class Mirror(NamedTuple):
+    """The part that a namespace has in a mirror, as holdfast.v1.Mirror."""
+
+    role: int = 0
+    peer: str = ""
+    incarnation: int = 0
+    consumer_id: int = 0
+    is_broken: bool = False
+    silence_ms: int = 0
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether only the source adds and removes its keys."""
+        return self.role in (Role.FOLLOWING, Role.PROMOTING)
+
+    @property
+    def source(self) -> tuple[int, int]:
+        """Identifies the pages of a mirror. The revisions of two sources cannot be compared."""
+        return self.incarnation, self.consumer_id
+
+    def ends_watches(self, before: Mirror) -> bool:
+        """Whether the keys get another writer, or other revisions, by the change from `before`."""
+        return self.is_copy != before.is_copy or self.role == Role.SUPERSEDED != before.role
+
+    def after_loss(self) -> Mirror:
+        """For a namespace that was restored or recovered."""
+        return self._replace(is_broken=self.role == Role.FOLLOWING)
+
+    def refusal_text(self) -> str:
+        """Why writes are refused."""
+        if self.role == Role.FOLLOWING:
+            return f"the namespace is a mirror: write to its primary, {self.peer}"
+        if self.role == Role.PROMOTING:
+            return (
+                f"the namespace is a mirror of {self.peer}, and is being promoted. If that was interrupted,"
+                " repeat `holdfast mirror promote`"
+            )
+        if self.role == Role.LEASED:
+            return (
+                f"the namespace's mirror at {self.peer} has been silent for {self.silence_ms} ms, and may be"
+                " the primary now: see `holdfast mirror status` there"
+            )
+        if self.role == Role.SUPERSEDED:
+            return f"the namespace has a successor: use the primary, {self.peer}"
+        return "the namespace's part in a mirror is just changing: see `holdfast mirror status`"
+
+    def message(self) -> types_pb2.Mirror | None:
+        return types_pb2.Mirror(**self._asdict()) if self.role else None
+
+    @classmethod
+    def of(cls, message: types_pb2.Mirror) -> Mirror:
+        return cls(*(getattr(message, name) for name in cls._fields))
+
+    def __repr__(self) -> str:
+        """A part of a state's digest, so a role is always a number."""
+        return f"Mirror{(int(self.role), *self[1:])}"
+
+
+NO_MIRROR: Final = Mirror()
+
+
 class Policy(NamedTuple):
     """Bounds of one shard's state.
 
@@ -91,8 +158,8 @@ class Policy(NamedTuple):
         history_events, history_bytes: bounds of the events kept for watchers. The oldest are dropped first.
         limit: for all shards of the namespace together; 0: none.
         slice: this shard's part of each limit that is set (slices/). The budget is not above it.
-        epoch: of the metadata from which `eviction` and `consumers` are. A policy of an earlier epoch cannot
-            replace it.
+        epoch: of the metadata from which `eviction`, `consumers` and `mirror` are. A policy of an earlier
+            epoch cannot replace it.
         queue_bytes_max: what the memory of the nodes allows each queue; 0: no bound.
     """
 
@@ -105,6 +172,7 @@ class Policy(NamedTuple):
     epoch: int = 0
     consumers: tuple[Consumer, ...] = ()
     queue_bytes_max: int = 0
+    mirror: Mirror = NO_MIRROR
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
         """The policy with a slice of these sizes, within the limits, and this budget, within the slice."""

@@ -48,6 +48,7 @@ def copy_steps(old: Keyspace, new: Keyspace, start: bytes, end: bytes, revision:
     """
     new.stamp_ms, new.level = old.stamp_ms, old.level
     new.revision = new.history.oldest_revision = revision
+    new.mirrored = old.mirrored.cut(KeyRange(start, end))
     for number, queue in old.queues.items():  # a write may be all that is left of an evicted key
         new.queues[number] = queue.cut(KeyRange(start, end))
         new.queues[number].copy_again(revision)

@@ -31,6 +31,7 @@ from typing import NamedTuple, cast
 
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
+from holdfast.types import Level
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
@@ -46,6 +47,9 @@ from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
 from holdfast_node.cache.keyspace.inherited_events import Change, Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.mirror_state import MirrorState
+from holdfast_node.cache.mirror import age
+from holdfast_node.cache.mirror import steps as mirror_steps
 from holdfast_node.cache.op import Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy, Size
@@ -181,6 +185,19 @@ class State:
         }
 
     @property
+    def mirrored(self) -> MirrorState:
+        """How far the pages of a mirror have come."""
+        return self._space.mirrored
+
+    def served_as(self, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> age.Served:
+        """What the namespace's part in a mirror makes of a read of this shard, whose range is `span`."""
+        return age.served_as(self._space, span, now_ms, level, bound_ms)
+
+    def refuses_writes_at(self, stamp_ms: int) -> bool:
+        """Whether another cluster takes the namespace's writes at this time, or may do so."""
+        return self._space.refuses_writes_at(stamp_ms)
+
+    @property
     def history_bytes(self) -> int:
         """The size of the history as counted against its bound."""
         return self._space.history.byte_count
@@ -224,7 +241,8 @@ class State:
 
     def next_deadline(self) -> int | None:
         """The earliest deadline, at which an expire entry is needed."""
-        return self._space.deadlines.earliest() if self.sealed is None else None
+        deadline_ms = self._space.deadlines.earliest() if self.sealed is None else None
+        return None if deadline_ms is None or self._space.policy.mirror.is_copy else deadline_ms
 
     def expired_count(self, stamp_ms: int) -> int:
         """How many keys are due at a stamp, counted up to the limit of one expire entry."""
@@ -361,7 +379,7 @@ class State:
         if entry.kind == commands.TOUCH_SAMPLES:
             eviction.touch_samples(space, entry.keys)
         elif entry.kind == commands.EXPIRE:
-            due = space.deadlines.take(space.stamp_ms, entry.keys_max)
+            due = [] if space.policy.mirror.is_copy else space.deadlines.take(space.stamp_ms, entry.keys_max)
             if due:
                 space.expire(due)
         elif entry.kind == commands.EVICT:
@@ -371,7 +389,9 @@ class State:
         else:
             assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
             if entry.policy.epoch >= space.policy.epoch:
+                before = space.policy.mirror
                 space.set_policy(entry.policy)
+                space.follow_role(before)
 
     def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> list[OpResult]:
         stamp_ms = self._space.stamp_ms
@@ -408,11 +428,15 @@ class State:
 
     def _write(self, op: Op) -> OpResult:
         space = self._space
+        if op.step is not None:
+            return mirror_steps.write(space, op)
+        if space.is_read_only and not op.consumer:
+            return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
         return consuming.write(space, op) if space.queues or op.consumer else operations.write(space, op)
 
     def _apply_once(self, op: Op | DecodeError, session: Session) -> OpResult:
         """Applies a write of a session: a repeated write gets its recorded result."""
-        if isinstance(op, DecodeError):
+        if isinstance(op, DecodeError) or op.step is not None:  # a step may be applied twice
             return self._apply_operation(op)
         if op.many is not None:
             rows = plain_puts.apply(self._space, self._sessions, session, op.many, self._apply_once)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from holdfast._shared.documents import methods
 from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
 from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests.call import Call
@@ -22,20 +23,22 @@ SCHEMA_VALID_S: Final = 0.5
 """From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
 CONFLICT_PAUSE_S: Final = 0.004
 LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
+UNKNOWN_AGE_MS: Final = 2**32 - 1
+"""Of a namespace that has a successor."""
 
 
 class Shared(NamedTuple):
     """What all calls use.
 
     Attributes:
-        read: takes namespace, key and call. Gives value, revision and the time of the shard.
+        read: takes namespace, key and call. Gives value, revision and what else the shard has answered.
         schemas: by namespace, each with the time until which it is valid.
         large: held by the call whose turn it is to work on a large document.
     """
 
     context: NodeContext
     gateway: Gateway
-    read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, int]]]
+    read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, pb.Answers]]]
     schemas: dict[str, tuple[float, str]]
     large: asyncio.Lock
 
@@ -43,12 +46,12 @@ class Shared(NamedTuple):
 class ClusterStore:
     """The rights of the caller must have been checked."""
 
-    def __init__(self, shared: Shared, namespace: str, call: Call) -> None:
+    def __init__(self, shared: Shared, namespace: str, call: Call, home: int = 0) -> None:
         self._context, self._gateway, self._read, self._schemas, self._large = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace)
         self._call, self._answered_at = call, call.began
         self._is_large = False
-        self.now_ms = 0
+        self.now_ms, self.home, self.age_ms = 0, home, 0
 
     @property
     def has_queues(self) -> bool:
@@ -84,16 +87,20 @@ class ClusterStore:
             raise error(Reason.DEADLINE, "the deadline passed while other calls changed the document")
         return step
 
-    def _answered(self, stamp_ms: int) -> None:
-        self.now_ms, self._answered_at = stamp_ms or self._context.wall_ms(), self._context.now()
+    def _answered(self, answers: pb.Answers) -> None:
+        self.now_ms, self._answered_at = answers.stamp_ms or self._context.wall_ms(), self._context.now()
+        if answers.level <= LEVEL_LINEARIZABLE:  # a write, or a read of the primary
+            self.age_ms = 0
+        else:
+            self.age_ms = max(self.age_ms, answers.age_ms or UNKNOWN_AGE_MS)
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         step = self._step()
         try:
-            value, revision, stamp_ms = await self._read(self._namespace, key, step)
+            value, revision, answers = await self._read(self._namespace, key, step)
         finally:
             step.end()
-        self._answered(stamp_ms)
+        self._answered(answers)
         await self.make_way(len(value))
         return value, revision
 
@@ -109,7 +116,7 @@ class ClusterStore:
             raise
         finally:
             step.end()
-        self._answered(answers.stamp_ms)
+        self._answered(answers)
         if operation.HasField("scan"):
             await self.make_way(result.ByteSize())
         elif self._is_large:

@@ -30,6 +30,7 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_node import node_messages
 from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
+from holdfast_node.limits import BUDGET_BYTES_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.local_replicas import LocalReplicas
@@ -245,11 +246,14 @@ class NodeCore:
         space = self.namespaces.get(namespace) if self._knows_policies else None
         if space is None:
             return None
+        if space.mirror.is_copy:  # it holds what its source holds, as far as the memory of the nodes allows
+            return Policy(BUDGET_BYTES_MAX, Eviction.NOEVICT, epoch=self.epoch, mirror=space.mirror)
         limit = Size(space.limits.bytes, space.limits.keys)  # a limit on bytes takes the place of the budget
         budget_bytes = limit.bytes or space.budget_bytes
         return Policy(
-            budget_bytes, Eviction(space.eviction), limit=limit, epoch=self.epoch, consumers=space.consumers
-        )
+            budget_bytes, Eviction(space.eviction), limit=limit, epoch=self.epoch, consumers=space.consumers,
+            mirror=space.mirror,
+        )  # fmt: skip
 
     # ---- where the placement group is ------------------------------------------------------------------
 

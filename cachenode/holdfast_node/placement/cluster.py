@@ -14,7 +14,7 @@ from typing import NamedTuple
 from holdfast.errors import Reason
 from holdfast.units import Units
 
-from holdfast_node.cache.policy import Consumer, Eviction
+from holdfast_node.cache.policy import NO_MIRROR, Consumer, Eviction, Mirror
 from holdfast_node.limits import BUDGET_BYTES_DEFAULT, MIB
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
@@ -110,6 +110,8 @@ class Namespace(NamedTuple):
     limits: Limits = NO_LIMITS
     eviction_policy: str = ""
     consumers: tuple[Consumer, ...] = ()
+    mirror: Mirror = NO_MIRROR
+    home: int = 0
 
     @property
     def eviction_name(self) -> str:

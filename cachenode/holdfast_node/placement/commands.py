@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError as WireError
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_message, seal_of
-from holdfast_node.cache.policy import Consumer, Eviction
+from holdfast_node.cache.policy import Consumer, Eviction, Mirror
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.namespace_limits import present_limits
 from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
@@ -130,6 +130,9 @@ class SetNamespace(NamedTuple):
     eviction_policy: str | None = None
     set_consumer: Consumer | None = None
     drop_consumer: str | None = None
+    mirror: Mirror | None = None
+    if_mirror: Mirror | None = None
+    home: int | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -200,6 +203,8 @@ def level_needed(command: Command) -> int:
     if isinstance(command, CreateNamespace):
         if any(command.namespace.limits):
             return feature_levels.LIMITS_LEVEL
+        if command.namespace.home or command.namespace.mirror.role:
+            return feature_levels.MIRRORS_LEVEL
         if command.namespace.eviction_policy:
             return feature_levels.EVICTION_LEVEL
         return feature_levels.ACCESS_LEVEL if command.replace else 0
@@ -207,6 +212,7 @@ def level_needed(command: Command) -> int:
         return 0
     return max(
         feature_levels.QUEUES_LEVEL if command.set_consumer or command.drop_consumer else 0,
+        feature_levels.MIRRORS_LEVEL if command.mirror is not None else 0,
         feature_levels.LIMITS_LEVEL if command.limits else 0,
         feature_levels.EVICTION_LEVEL if command.eviction_policy is not None else 0,
     )
@@ -336,9 +342,13 @@ def _read_create(data: bytes) -> CreateNamespace:
     return CreateNamespace(read_namespace(m.namespace), tuple(map(read_part, m.shards)), m.replace)
 
 
+_MIRROR_FIELDS = ("mirror", "if_mirror")
+
+
 def _set_namespace(c: SetNamespace) -> pb.PlacementSetNamespace:
+    parts = {name: part._asdict() for name in _MIRROR_FIELDS if (part := getattr(c, name)) is not None}
     return pb.PlacementSetNamespace(
-        **c._asdict() | {"set_consumer": c.set_consumer and c.set_consumer.message()}
+        **c._asdict() | parts | {"set_consumer": c.set_consumer and c.set_consumer.message()}
     )
 
 
@@ -347,6 +357,8 @@ def _read_set_namespace(data: bytes) -> SetNamespace:
     changes = _present(
         m, "budget_bytes", "eviction", "strict_ttl", "replicas", "eviction_policy", "drop_consumer"
     )
+    changes |= _present(m, "home")
+    changes |= {name: Mirror.of(part) for name, part in _present(m, *_MIRROR_FIELDS).items()}
     if m.HasField("set_consumer"):
         changes["set_consumer"] = Consumer.of(m.set_consumer)
     if "eviction" in changes:

@@ -478,6 +478,7 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
         NamespaceMetadata(
             space.name, space.budget_bytes, int(space.eviction), space.strict_ttl, space.replicas,
             space.unit_parts, space.unit_separator, space.limits, space.eviction_policy, space.consumers,
+            space.mirror, space.home,
         )
         for space in state.namespaces.values()
     )  # fmt: skip

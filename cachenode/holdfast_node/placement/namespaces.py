@@ -17,7 +17,7 @@ from holdfast.units import HASH_BYTES
 
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config import SHARDS_MAX
-from holdfast_node.limits import CONSUMERS_MAX, MIB, QUEUE_BYTES_DEFAULT
+from holdfast_node.limits import BUDGET_BYTES_MAX, CONSUMERS_MAX, MIB, QUEUE_BYTES_DEFAULT
 from holdfast_node.namespace_limits import LIMIT_MAX, LIMITS_MIN
 from holdfast_node.placement.cluster import Namespace, Refusal, ShardRow
 from holdfast_node.placement.commands import CreateNamespace, DeleteNamespace, SetNamespace
@@ -28,7 +28,7 @@ REPLICAS_MAX = 7
 NAMESPACES_MAX = 256
 _QUEUE_BYTES_MIN, _QUEUE_BYTES_MAX = MIB, MIB * MIB
 # The same limits as in the configuration.
-_BOUNDS = {"budget_bytes": (MIB, MIB * MIB), "replicas": (1, REPLICAS_MAX), "unit_parts": (0, 16)}
+_BOUNDS = {"budget_bytes": (MIB, BUDGET_BYTES_MAX), "replicas": (1, REPLICAS_MAX), "unit_parts": (0, 16)}
 
 
 def create(content: Content, c: CreateNamespace) -> Result:
@@ -156,13 +156,16 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
         return unknown_namespace(content, c.name)
     wanted = {name: value for name, value in c._asdict().items() if name != "name" and value is not None}
     limits = wanted.pop("limits", {})
+    if wanted.pop("if_mirror", found.mirror) != found.mirror:
+        message = f"another call has just changed the part that namespace {c.name} has in a mirror"
+        return Refusal(Reason.CONDITION_FAILED, message, "role")
     consumers = _changed_consumers(
         found, wanted.pop("set_consumer", None), wanted.pop("drop_consumer", ""), content.epoch + 1
     )
     if isinstance(consumers, Refusal):
         return consumers
     changed = found._replace(limits=found.limits._replace(**limits), consumers=consumers, **wanted)
-    problem = namespace_problem(changed)
+    problem = namespace_problem(changed) or _mirror_problem(found, changed)
     if problem is not None:
         return problem
     if changed == found:
@@ -182,6 +185,20 @@ def set_namespace(content: Content, c: SetNamespace) -> Result:
     if consumers != found.consumers:
         changes.append(f"consumers: {', '.join(each.name for each in consumers) or 'none'}")
     return Answer(content.step_epoch(), f"namespace {c.name}: {'; '.join(changes)}", namespace=changed)
+
+
+def _mirror_problem(found: Namespace, changed: Namespace) -> Refusal | None:
+    """A mirror has no consumers: they would not learn how old its changes are, or which were only cached."""
+    if not (changed.mirror.is_copy and changed.consumers):
+        return None
+    names = ", ".join(each.name for each in changed.consumers)
+    why = (
+        f"is a mirror, which has no consumers: use its primary, {found.mirror.peer}"
+        if found.mirror.is_copy
+        else f"has the consumers {names}, so it cannot be a mirror: let them take its changes, then drop them"
+    )
+    message = f"namespace {found.name} {why}"
+    return Refusal(Reason.CONDITION_FAILED, message, "consumers")
 
 
 def _changed_consumers(

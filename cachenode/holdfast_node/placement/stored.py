@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from holdfast_node.cache.policy import Consumer, Eviction
+from holdfast_node.cache.policy import Consumer, Eviction, Mirror
 from holdfast_node.cache.seal import Target
 from holdfast_node.namespace_limits import limits_message, read_limits
 from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
@@ -49,6 +49,7 @@ def namespace_message(namespace: Namespace) -> pb.PlacementNamespace:
     parts = {
         "limits": limits_message(namespace.limits),
         "consumers": map(Consumer.message, namespace.consumers),
+        "mirror": namespace.mirror.message(),
     }
     return pb.PlacementNamespace(**namespace._asdict() | parts)
 
@@ -57,7 +58,7 @@ def read_namespace(m: pb.PlacementNamespace) -> Namespace:
     return Namespace(
         m.name, m.budget_bytes, Eviction(m.eviction), m.strict_ttl, m.replicas,
         m.unit_parts, m.unit_separator, m.hashed, read_limits(m.limits), m.eviction_policy,
-        tuple(map(Consumer.of, m.consumers)),
+        tuple(map(Consumer.of, m.consumers)), Mirror.of(m.mirror), m.home,
     )  # fmt: skip
 
 

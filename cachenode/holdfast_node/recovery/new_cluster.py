@@ -8,6 +8,7 @@ Invariants:
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import NamedTuple
 
 from holdfast.shardmap import Shard as MapEntry
@@ -134,6 +135,8 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             limits=published.limits,
             eviction_policy=published.eviction_policy,
             consumers=published.consumers,
+            mirror=published.mirror,
+            home=published.home,
         )
         if published.replicas:
             space = space._replace(
@@ -142,10 +145,12 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
                 unit_separator=published.unit_separator,
             )
     if space is None:
-        policies = (policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name)
+        policies = [policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name]
         policy = max(policies, default=Policy())
         space = Namespace(name, eviction=Eviction.NOEVICT, limits=Limits(*policy.limit))
+        space = space._replace(mirror=max(policies, key=attrgetter("epoch"), default=policy).mirror)
         if not policy.limit.bytes:  # otherwise its budget is only a slice
             space = space._replace(budget_bytes=policy.budget_bytes)
     units = entry.units or Units(space.unit_parts, space.unit_separator, hashed=False)
+    space = space._replace(mirror=space.mirror.after_loss())
     return space._replace(unit_parts=units.parts, unit_separator=units.separator, hashed=units.hashed)

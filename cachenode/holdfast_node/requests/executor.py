@@ -235,8 +235,9 @@ class Executor:
 
     def _shard_of(self, batch: Batch, op: Op) -> Shard | None:
         """The shard that serves the operation. None: the operation was refused."""
-        if op.consumer and self._context.gate.is_active and not batch.caller.is_cleared:
-            what, fields = "use a queue of changes this way: call Changes", {"act": "use a queue"}
+        if (op.consumer or op.step) and self._context.gate.is_active and not batch.caller.is_cleared:
+            what = "use a queue of changes or a mirror this way: call Changes or Mirrors"
+            fields = {"act": "use a mirror" if op.step else "use a queue"}
             batch.refuse((op,), batch.caller.denied(what, fields))
             return None
         shard = self._context.routing.sole(batch.namespace) or self.locate(batch.namespace, op)

@@ -19,8 +19,8 @@ from holdfast_node.rpc.cache.plain_calls import PlainGets, Row
 _LINEARIZABLE: Final = pb.Get()
 _REST: Final = pb.GetRequest(get=_LINEARIZABLE).SerializeToString()
 
-Reading = asyncio.Future[tuple[bytes, int, int]]
-"""Value, revision and the time of the shard."""
+Reading = asyncio.Future[tuple[bytes, int, pb.Answers]]
+"""Value, revision and what else the shard has answered."""
 
 
 class DeviceReads(PlainGets):
@@ -53,13 +53,13 @@ class DeviceReads(PlainGets):
     def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
         values: list[bytes] = []
         if isinstance(found, Answered):
-            many, stamp_ms = found.result.many, found.answers.stamp_ms
+            many, answers = found.result.many, found.answers
             values = many.values[:]
             for (_, (_, _, reading), _), value, revision in zip(
                 rows, values, many.revisions[:], strict=False
             ):
                 if not reading.cancelled():
-                    reading.set_result((value, revision, stamp_ms))
+                    reading.set_result((value, revision, answers))
         for _, request, call in rows[len(values) :]:  # a GetMany ends with the value that reaches 1 MiB
             general(request, call)
 
@@ -70,4 +70,4 @@ def _end(reading: Reading, found: Answered | HoldfastError) -> None:
     if isinstance(found, HoldfastError):
         reading.set_exception(found)
     else:
-        reading.set_result((found.result.value, found.result.revision, found.answers.stamp_ms))
+        reading.set_result((found.result.value, found.result.revision, found.answers))

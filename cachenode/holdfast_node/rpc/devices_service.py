@@ -15,10 +15,10 @@ from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.policy import NO_MIRROR, Eviction
 from holdfast_node.devices.rights import authorize
 from holdfast_node.devices.signals import Signal, Signals
-from holdfast_node.devices.store import SCHEMA_VALID_S, ClusterStore, Shared
+from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
 from holdfast_node.feature_levels import DEVICES_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
@@ -132,11 +132,13 @@ class DevicesService:
             # Again, because a right may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
             is_device = self._context.gate.is_active and authorize(call.caller, namespace, method, request)
-            store = ClusterStore(self._shared, namespace, call)
+            store = self._store(namespace, call)
             if method in methods.WRITES:
                 response = await self._run_alone(queue, ticket, store, method, request)
             else:
                 response = await _run(store, method, request)
+            if store.age_ms:
+                self._add_age(namespace, method, store.age_ms, response)
             if is_device and method == "Get" and response.HasField("document"):
                 response.document.ClearField("labels")
             done(response.SerializeToString())
@@ -145,6 +147,22 @@ class DevicesService:
         finally:
             del self._tasks[ticket]
             queue.leave(ticket)
+
+    def _store(self, namespace: str, call: Call) -> ClusterStore:
+        space = self._core.namespaces.get(namespace)
+        return ClusterStore(self._shared, namespace, call, 0 if space is None else space.home)
+
+    def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
+        """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.
+
+        An update that changes nothing here may change something there. A device must not stay with a
+        namespace that gets no more changes.
+        """
+        if method in ("Update", "Delete") or (age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")):
+            space = self._core.namespaces.get(namespace)
+            raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
+        if method != "GetSchema":
+            response.age_ms = age_ms
 
     def _group_of(self, request: Any) -> int:
         entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
@@ -221,6 +239,12 @@ class DevicesService:
             self._context.traffic.watches -= 1
             self._context.gate.listeners.discard(check_again)
 
+    async def _changes(self, call: Call, request: Any) -> pb.DevicesWatchResponse:
+        response = await methods.missed(store := self._store(request.namespace, call), request)
+        if store.age_ms:
+            self._add_age(request.namespace, "Watch", store.age_ms, response)
+        return response
+
     async def _missed(self, watch: Call, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
         queue = self._queue(request.namespace, of_devices=True)
         while True:
@@ -232,7 +256,7 @@ class DevicesService:
                 if refusal := await turn:
                     raise refusal
                 self._check(watch.caller, "Watch", request)
-                return await methods.missed(ClusterStore(self._shared, request.namespace, step), request)
+                return await self._changes(step, request)
             except BusyError as busy:
                 if is_first:
                     raise

@@ -23,6 +23,7 @@ from holdfast.v1 import (
     cache_pb2,
     changes_pb2,
     devices_pb2,
+    mirrors_pb2,
     placement_pb2,
     recovery_pb2,
 )
@@ -41,7 +42,16 @@ REQUEST_BYTES_MAX = 1024
 def methods() -> list[Method]:
     """The methods of both versions, for all public services of a node."""
     pool = DescriptorPool()  # of its own: the default pool also has the messages between nodes
-    ours = (cache_pb2, changes_pb2, devices_pb2, placement_pb2, access_pb2, backup_pb2, recovery_pb2)
+    ours = (
+        cache_pb2,
+        changes_pb2,
+        devices_pb2,
+        placement_pb2,
+        access_pb2,
+        backup_pb2,
+        recovery_pb2,
+        mirrors_pb2,
+    )
     files = [module.DESCRIPTOR for module in (*ours, health_pb2, reflection_pb2)]
     for file in files:
         _add(pool, file)

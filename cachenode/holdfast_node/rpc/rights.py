@@ -12,6 +12,7 @@ from typing import Any, Final
 from google.protobuf.json_format import MessageToDict
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError
+from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 
 from holdfast_node.access.rights import Grants
@@ -55,8 +56,9 @@ _FOR_MONITORS: Final = frozenset((
 ))  # fmt: skip
 _FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard", "Backup/RecordBackup"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))
+_OF_MIRROR_JOBS: Final = frozenset(("Mirrors/Apply", "Mirrors/Renew", "Mirrors/Status"))
 _FOR_NAMESPACE_READERS: Final = frozenset(("Placement/GetNamespaceFigures", "Placement/GetReadSample"))
-_NOT_RECORDED: Final = _FOR_ANY_USER | _FOR_MONITORS | _FOR_NAMESPACE_READERS | {
+_NOT_RECORDED: Final = _FOR_ANY_USER | _OF_MIRROR_JOBS | _FOR_MONITORS | _FOR_NAMESPACE_READERS | {
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",
     "Backup/WriteRecords",
 }  # fmt: skip
@@ -84,7 +86,14 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
         return "" if grants.to_keys(JOBS_NAMESPACE).write else "the right admin on a namespace"
     if method in _FOR_BACKUPS:
         return "" if grants.may_monitor and b"" in grants.to_keys(ALL).read else "the role backup"
-    return "" if method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name) else "the role admin"
+    return "" if _administers(grants, method, request) else "the role admin"
+
+
+def _administers(grants: Grants, method: str, request: Any) -> bool:
+    """Whether the method is about one namespace, on which the caller has the right admin."""
+    if method.startswith("Mirrors/"):
+        return grants.administers(request.namespace or DEFAULT_NAMESPACE)
+    return method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name)
 
 
 @contextlib.contextmanager

@@ -52,6 +52,10 @@ class ShardContext(Protocol):
         """The group's clock now. It also runs while no entry is applied."""
         ...
 
+    def latest_ms(self) -> int:
+        """As `time_ms`, but never behind the wall clock, as that is after a restart without a leader."""
+        ...
+
     def request_turn(self) -> None:
         """Asks the driver to call `turn` soon."""
         ...

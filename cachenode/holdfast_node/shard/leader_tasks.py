@@ -134,9 +134,9 @@ class LeaderTasks:
         state, policy = self._shard.state, self._policy
         if policy is None or policy.epoch < state.policy.epoch:
             return state.policy
-        is_same = policy.eviction is state.policy.eviction and policy.consumers == state.policy.consumers
-        if is_same or state.level < EVICTION_LEVEL:
-            return policy._replace(epoch=state.policy.epoch, consumers=state.policy.consumers)
+        kept = policy._replace(consumers=state.policy.consumers, mirror=state.policy.mirror)
+        if (policy.eviction is state.policy.eviction and policy == kept) or state.level < EVICTION_LEVEL:
+            return kept._replace(epoch=state.policy.epoch)
         return policy
 
     def holding_policy(self, done: ProposalDone) -> ProposalDone:

@@ -19,6 +19,7 @@ Every read goes through these steps. Only step 2 depends on the level.
 
 Invariants:
 - Values are read in `take` only. It checks the seal again, for every level but ANY.
+- A mirror reports its own age in place of the replica's, at every level (cache/mirror/age.py).
 - Every `done` is called exactly once, by the read's deadline. Its errors are always *refused*.
 
 Callbacks on the node's loop thread, no asyncio: the simulator runs the same code.
@@ -37,6 +38,7 @@ from holdfast.token import Standing, Token
 from holdfast.types import Level
 from holdfast_raft.errors import DeadlinePassed, RaftError
 
+from holdfast_node.cache.mirror.age import Served
 from holdfast_node.cache.op import GET, SCAN, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.shard.context import ShardContext
@@ -313,20 +315,25 @@ class Reads:
         if refusal is not None:
             return refusal
         ops = read.ops[read.taken :] if read.taken else read.ops
+        served = self._as_mirror(level, ops) if self._shard.state.policy.mirror.role and ops else None
+        if isinstance(served, HoldfastError):
+            return served
         results = self._take(read, ops, bytes_max, within=within)
         read.taken += len(results)
-        group = self._group
-        if level is Level.LINEARIZABLE:
-            age_ms: int | None = 0
-        elif read.bound_ms is not None:
-            age_ms = read.age_ms  # as checked: computed again it could be a millisecond above the bound
-        elif moved is None:
-            # After a restart `age_ms` relies on the wall clock, which may have been changed. Only ANY accepts
-            # that.
-            age_ms = group.age_ms() if level is Level.ANY else group.staleness_ms()
-        else:  # the group is sealed: other groups accept writes that this one does not see
-            age_ms = None
-        return ReadAnswer(results, level, group.applied_index, age_ms)
+        level, age_ms = served or (level, 0 if level is Level.LINEARIZABLE else self._age_ms(read))
+        return ReadAnswer(results, level, self._group.applied_index, age_ms)
+
+    def _as_mirror(self, level: Level, ops: list[Op]) -> Served:
+        return self._shard.state.served_as(self._entry.range, self._shard.latest_ms(), level, ops[0].bound_ms)
+
+    def _age_ms(self, read: Read) -> int | None:
+        """Of the replica, for a read that is not linearizable."""
+        if read.bound_ms is not None:
+            return read.age_ms  # as checked: computed again it could be a millisecond above the bound
+        if self._shard.moved is not None:  # other groups accept writes that this one does not see
+            return None
+        # After a restart `age_ms` relies on the wall clock, which may have been changed. Only ANY accepts it.
+        return self._group.age_ms() if read.level is Level.ANY else self._group.staleness_ms()
 
     def _check_age_again(self, read: Read, bound_ms: int, now: float) -> HoldfastError | None:
         """The read may have waited long since the last check, for a write or for its receiver."""
@@ -387,7 +394,9 @@ class Reads:
             )
 
     def _hide_at(self, level: Level) -> int | None:
-        if self.hide_expired_at is None or level < Level.BOUNDED:
+        if self.hide_expired_at is None:
+            return None
+        if level < Level.BOUNDED and not self._shard.state.policy.mirror.is_copy:
             return None
         return self.hide_expired_at()
 

@@ -33,7 +33,14 @@ from holdfast_raft.errors import Busy
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.state_machine import Builder, UnknownEntry
 
-from holdfast_node.cache.encoding.commands import ABORT, SEAL, UNSEAL, UnknownEntryError, encode_seal_command
+from holdfast_node.cache.encoding.commands import (
+    ABORT,
+    SEAL,
+    SET_POLICY,
+    UNSEAL,
+    UnknownEntryError,
+    encode_seal_command,
+)
 from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
@@ -174,6 +181,9 @@ class Shard:
 
     def time_ms(self) -> int:
         return max(self._leader_tasks.stamps.estimate(self.clock.monotonic()), self.state.stamp_ms)
+
+    def latest_ms(self) -> int:
+        return max(self.time_ms(), self.clock.wall_ms())
 
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed; see `__init__`."""
@@ -316,7 +326,11 @@ class Shard:
 
     def proven_age_ms(self) -> int | None:
         """An upper bound of the state's age. None also under a Seal: other groups may take writes by now."""
-        return None if self.moved is not None or self.group.stopped else self.group.staleness_ms()
+        may_have_successor = self.state.policy.mirror.silence_ms and self.state.refuses_writes_at(
+            self.latest_ms()
+        )
+        is_unknown = self.moved is not None or self.group.stopped or may_have_successor
+        return None if is_unknown else self.group.staleness_ms()
 
     def _count(self, ops: list[Op], hot_keys: HotKeys) -> None:
         if ops[0].consumer:  # no split would spread this load
@@ -346,6 +360,7 @@ class Shard:
             self.freezes.take(index)
         state = self.state
         # One replica counts: the leader that proposed the entry, even if it has been deposed since.
+        mirror = state.policy.mirror if data[0] == SET_POLICY else None
         before = state.removals() if term == self._led_term else None
         try:
             results = state.apply(data, context, (index, term))  # type: ignore[arg-type]  # as Writes proposed it
@@ -358,6 +373,8 @@ class Shard:
         if self.moved is not None or state.sealed is not None:
             return self._applied_sealed(data, results)
         self._leader_tasks.applied(state.stamp_ms, term)
+        if mirror is not None and state.policy.mirror.ends_watches(mirror):
+            self.hub.reinstalled()
         if state.keep_events:
             events = state.take_events()
             if events:

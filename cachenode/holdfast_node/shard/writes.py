@@ -37,7 +37,7 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
-from holdfast_node.cache.op import DELETE, PUT_MANY, TXN, Op
+from holdfast_node.cache.op import DELETE, MIRROR_STEP, PUT_MANY, TXN, Op
 from holdfast_node.cache.results import OpResult, Successes
 from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, QUEUES_LEVEL
 from holdfast_node.shard.context import ShardContext
@@ -67,7 +67,7 @@ PACK_KEYS_MAX = 128
 # Bytes of an entry's header, and of each run's, in addition to the operations.
 RUN_BYTES = 48
 # Kinds of operations that may touch more than one key.
-_HEAVY = frozenset((DELETE, TXN, PUT_MANY))
+_HEAVY = frozenset((DELETE, TXN, PUT_MANY, MIRROR_STEP))
 
 assert PACK_KEYS_MAX <= limits.ENTRY_KEYS_MAX, "packing keeps the bound of an entry"
 assert QUEUE_BYTES_MAX >= 4 * limits.FRAME_BYTES_MAX, "the queue must hold several of the largest frames"
@@ -122,7 +122,7 @@ class Write:
 
     def level_needed(self) -> int:
         """As `level`, but it also looks at each operation."""
-        return QUEUES_LEVEL if any(op.meaning or op.consumer for op in self.ops) else self.level
+        return QUEUES_LEVEL if any(op.meaning or op.consumer or op.step for op in self.ops) else self.level
 
     def when_settled(self, act: Callable[[], None]) -> None:
         """Calls `act` once the outcome is known, which may be now."""

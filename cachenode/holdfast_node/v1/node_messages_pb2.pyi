@@ -876,6 +876,8 @@ class NamespaceMetadata(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     CONSUMERS_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -887,6 +889,7 @@ class NamespaceMetadata(_message.Message):
     unit_separator: _builtins.bytes
     eviction_policy: _builtins.str
     """Level 4. As in holdfast.v1.Namespace."""
+    home: _builtins.int
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -894,6 +897,10 @@ class NamespaceMetadata(_message.Message):
     @_builtins.property
     def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
         """Level 4."""
+
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """Level 4. As in holdfast.v1.Namespace."""
 
     def __init__(
         self,
@@ -908,10 +915,12 @@ class NamespaceMetadata(_message.Message):
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str = ...,
         consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
+        mirror: _types_pb2.Mirror | None = ...,
+        home: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

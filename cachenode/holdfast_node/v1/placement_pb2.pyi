@@ -135,6 +135,8 @@ class PlacementNamespace(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     CONSUMERS_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -146,6 +148,7 @@ class PlacementNamespace(_message.Message):
     hashed: _builtins.bool
     eviction_policy: _builtins.str
     """Level 4. As in holdfast.v1.Namespace."""
+    home: _builtins.int
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -153,6 +156,10 @@ class PlacementNamespace(_message.Message):
     @_builtins.property
     def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
         """Level 4."""
+
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """Level 4. As in holdfast.v1.Namespace."""
 
     def __init__(
         self,
@@ -168,10 +175,12 @@ class PlacementNamespace(_message.Message):
         limits: _types_pb2.NamespaceLimits | None = ...,
         eviction_policy: _builtins.str = ...,
         consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
+        mirror: _types_pb2.Mirror | None = ...,
+        home: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "limits", b"limits", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -684,6 +693,9 @@ class PlacementSetNamespace(_message.Message):
     EVICTION_POLICY_FIELD_NUMBER: _builtins.int
     SET_CONSUMER_FIELD_NUMBER: _builtins.int
     DROP_CONSUMER_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    IF_MIRROR_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -692,6 +704,7 @@ class PlacementSetNamespace(_message.Message):
     eviction_policy: _builtins.str
     """Level 4. Empty: CLOCK."""
     drop_consumer: _builtins.str
+    home: _builtins.int
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. The limits that are present are set; 0 removes one."""
@@ -700,6 +713,12 @@ class PlacementSetNamespace(_message.Message):
     def set_consumer(self) -> _types_pb2.Consumer:
         """Level 4. As in holdfast.v1.SetNamespaceRequest."""
 
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """Level 4. The command is refused unless the namespace has `if_mirror`. An empty message: no part in a mirror."""
+
+    @_builtins.property
+    def if_mirror(self) -> _types_pb2.Mirror: ...
     def __init__(
         self,
         *,
@@ -712,10 +731,13 @@ class PlacementSetNamespace(_message.Message):
         eviction_policy: _builtins.str | None = ...,
         set_consumer: _types_pb2.Consumer | None = ...,
         drop_consumer: _builtins.str | None = ...,
+        mirror: _types_pb2.Mirror | None = ...,
+        if_mirror: _types_pb2.Mirror | None = ...,
+        home: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
@@ -725,6 +747,8 @@ class PlacementSetNamespace(_message.Message):
     _WhichOneofArgType__eviction: _TypeAlias = _typing.Literal["_eviction", b"_eviction"]  # noqa: Y015
     _WhichOneofReturnType__eviction_policy: _TypeAlias = _typing.Literal["eviction_policy"]  # noqa: Y015
     _WhichOneofArgType__eviction_policy: _TypeAlias = _typing.Literal["_eviction_policy", b"_eviction_policy"]  # noqa: Y015
+    _WhichOneofReturnType__home: _TypeAlias = _typing.Literal["home"]  # noqa: Y015
+    _WhichOneofArgType__home: _TypeAlias = _typing.Literal["_home", b"_home"]  # noqa: Y015
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
     _WhichOneofReturnType__strict_ttl: _TypeAlias = _typing.Literal["strict_ttl"]  # noqa: Y015
@@ -737,6 +761,8 @@ class PlacementSetNamespace(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__eviction) -> _WhichOneofReturnType__eviction | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__eviction_policy) -> _WhichOneofReturnType__eviction_policy | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__home) -> _WhichOneofReturnType__home | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replicas) -> _WhichOneofReturnType__replicas | None: ...
     @_typing.overload

@@ -78,6 +78,8 @@ class Head(_message.Message):
     SIFT_ENTRIES_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     QUEUES_FIELD_NUMBER: _builtins.int
+    MIRRORED_FIELD_NUMBER: _builtins.int
+    RENEWED_MS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of all chunks. A reader that does not know it refuses the snapshot."""
     revision: _builtins.int
@@ -95,6 +97,8 @@ class Head(_message.Message):
     """
     level: _builtins.int
     """The feature level of the group. Above 0 only in format 4."""
+    renewed_ms: _builtins.int
+    """Level 4. Of a source: when its lease on writes was last renewed, by the group's clock."""
     @_builtins.property
     def policy(self) -> _command_pb2.Policy: ...
     @_builtins.property
@@ -113,6 +117,10 @@ class Head(_message.Message):
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___Queue]:
         """Level 4. One for each consumer of the policy, in that order."""
 
+    @_builtins.property
+    def mirrored(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopiedRange]:
+        """Level 4. Of a mirror: the ranges that were copied, in order."""
+
     def __init__(
         self,
         *,
@@ -129,14 +137,49 @@ class Head(_message.Message):
         sift_entries: _builtins.int = ...,
         level: _builtins.int = ...,
         queues: _abc.Iterable[Global___Queue] | None = ...,
+        mirrored: _abc.Iterable[Global___CopiedRange] | None = ...,
+        renewed_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "level", b"level", "oldest_revision", b"oldest_revision", "policy", b"policy", "queues", b"queues", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Head: _TypeAlias = Head  # noqa: Y015
+
+@_typing.final
+class CopiedRange(_message.Message):
+    """See mirror_state.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPLETE_MS_FIELD_NUMBER: _builtins.int
+    ASKED_MS_FIELD_NUMBER: _builtins.int
+    start: _builtins.bytes
+    end: _builtins.bytes
+    revision: _builtins.int
+    complete_ms: _builtins.int
+    asked_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        start: _builtins.bytes = ...,
+        end: _builtins.bytes = ...,
+        revision: _builtins.int = ...,
+        complete_ms: _builtins.int = ...,
+        asked_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked_ms", b"asked_ms", "complete_ms", b"complete_ms", "end", b"end", "revision", b"revision", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopiedRange: _TypeAlias = CopiedRange  # noqa: Y015
 
 @_typing.final
 class Queue(_message.Message):

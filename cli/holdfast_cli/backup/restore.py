@@ -230,6 +230,8 @@ class _Steps:
         namespace = placement_pb2.Namespace()
         namespace.CopyFrom(saved)
         namespace.name = name
+        if name != saved.name:  # the other cluster knows nothing of this copy
+            namespace.ClearField("mirror")
         await self.stage(namespace, [keys.start for keys, _ in found[1:]])
         revision = max(
             time.time_ns() // 1000, *(image.revision + REVISIONS_AFTER_BACKUP for image in manifest.images)

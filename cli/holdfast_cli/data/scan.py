@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from holdfast_cli.commands import Options, note, verb
+from holdfast_cli.commands import Options, note, note_age, verb
 from holdfast_cli.data.client import (
     Freshness,
     ask_cluster,
@@ -83,11 +83,14 @@ def scan(
     line = _json_line if options.is_json else _text_line
 
     async def print_keys(client: Client) -> int:
-        found = 0
+        found, ages_ms = 0, set()
         async for page in pages(client, bounds, limit, keys_only or count_only, fresh):
             found += len(page.items)
+            ages_ms.add(page.served.age_ms)
             if page.items and not count_only:
                 click.echo("\n".join(line(item, page, keys_only) for item in page.items))
+        if level is None and bound_ms is None:
+            note_age(ages_ms)
         return found
 
     found = ask_cluster(options, namespace, session_file, print_keys)

@@ -18,6 +18,7 @@ from holdfast_cli.commands import (
     cluster_options,
     namespace_option,
     note,
+    note_age,
     noun,
     verb,
 )
@@ -141,6 +142,7 @@ def show(options: Options, device: str, namespace: str) -> None:
     REVISION and TIME are those of the desired value, if there is one. Exit code 1: there is no such device.
     """
     found = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
+    note_age([found.age_ms])
     if options.is_json:
         stamps = {n: {path: at._asdict() for path, at in getattr(found, n).stamps.items()} for n in _SECTIONS}
         print_json({**_fields(found), "point": found.desired.point, "stamps": stamps})
@@ -247,6 +249,7 @@ def sync(
     found = _ask(
         options, namespace, lambda devices: devices.sync(device, since, report, replace=replace), writes=True
     )
+    note_age([found.age_ms])
     print_json(
         {"patch": found.patch, "point": found.point, "full": found.full} if options.is_json else found.patch
     )
@@ -269,7 +272,7 @@ def list_devices(
 ) -> None:  # fmt: skip
     """Lists devices. With -o json: one document a line."""
     assignments.labels_of(labels)
-    is_table, rows = not (count or options.is_json), []
+    is_table, rows, ages_ms = not (count or options.is_json), [], set()
 
     async def work(devices: Devices) -> int:
         seen = 0
@@ -280,6 +283,7 @@ def list_devices(
                 note(f"there are more than {count_text(seen, 'device')}: raise --limit")
                 break
             seen += 1
+            ages_ms.add(each.age_ms)
             if is_table:
                 delta = ",".join(map(patches.where, patches.fields(each.delta)))
                 rows.append(
@@ -295,6 +299,7 @@ def list_devices(
         return seen
 
     total = _ask(options, namespace, work)
+    note_age(ages_ms)
     if is_table:
         print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS"), sorted(rows))
     elif count:

@@ -26,7 +26,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid, octets, whole, wrong_type
 from holdfast._shared.protocol.arguments import key_range
 from holdfast._watch_streams import WatchSubscriptions
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Event, Level, NearCache, Served, WatchPoint
 from holdfast.watch import Watch, WatchPart
 
@@ -51,7 +51,7 @@ _ALL: Final = b""  # stands for all keys while a range is being deleted
 class _Load(NamedTuple):
     sent_ms: float
     deadline_ms: float
-    waiting: list[tuple[asyncio.Future[Answer], int]]  # each with the age that the answer has for it
+    waiting: list[tuple[asyncio.Future[Answer], int, int]]  # each with the read's age for it, and its bound
 
 
 class _Changes(Watch):
@@ -158,9 +158,9 @@ class NearSession(Session):
         timeout_ms = 1000 * timeout_s
         # Callers share a read if it is recent enough, and ends at about their own deadline.
         if load and now - load.sent_ms < bound_ms and 0.9 * timeout_ms < load.deadline_ms - now <= timeout_ms:
-            load.waiting.append((answer, int(now - load.sent_ms) + 1))
+            load.waiting.append((answer, int(now - load.sent_ms) + 1, bound_ms))
             return answer
-        load, part = _Load(now, now + timeout_ms, [(answer, 0)]), self._part_of(key)
+        load, part = _Load(now, now + timeout_ms, [(answer, 0, bound_ms)]), self._part_of(key)
         level = Level.LINEARIZABLE
         call = super().submit(self._namespace, key, key, wire.get(level), level, timeout_s, **how)
         if key not in self._writing and _ALL not in self._writing:
@@ -178,17 +178,25 @@ class NearSession(Session):
 
     def _loaded(self, key: bytes, load: _Load, part: WatchPart | None, call: asyncio.Future[Answer]) -> None:
         found = call.exception() or reading(call.result())
+        behind_ms = 0 if isinstance(found, BaseException) else found.served.age_ms
         if self._loads.get(key) is load:
             del self._loads[key]
-            if not isinstance(found, BaseException):
-                self.entries.add(key, Entry(key, found, load.sent_ms, part))
-        for answer, age_ms in load.waiting:
+            if not isinstance(found, BaseException) and behind_ms is not None:
+                # The watch of a mirror proves nothing about its primary.
+                self.entries.add(
+                    key, Entry(key, found, load.sent_ms - behind_ms, None if behind_ms else part)
+                )
+        for answer, age_ms, bound_ms in load.waiting:
             if answer.done():
                 continue
             if isinstance(found, BaseException):
                 answer.set_exception(found)
+            elif behind_ms is None or (behind_ms and behind_ms + age_ms > bound_ms):
+                behind = "any time" if behind_ms is None else f"{behind_ms + age_ms} ms"
+                message = f"this cluster may be {behind} behind the key's primary; the bound is {bound_ms} ms"
+                answer.set_exception(error(Reason.LAGGING, message))
             else:
-                served = found.served._replace(level=Level.BOUNDED, age_ms=age_ms)
+                served = found.served._replace(level=Level.BOUNDED, age_ms=behind_ms + age_ms)
                 answer.set_result((found._replace(served=served), served))
 
     # ---- in the background ----

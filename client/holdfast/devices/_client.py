@@ -121,7 +121,7 @@ class Devices:
     async def get(self, device: str, *, timeout_s: float | None = None) -> Device | None:
         """The document; None if there is none."""
         found = await self._call("Get", pb.DevicesGetRequest(device=text(device, "device")), timeout_s)
-        return device_of(found.document) if found.HasField("document") else None
+        return device_of(found.document, found.age_ms) if found.HasField("document") else None
 
     async def sync(
         self,
@@ -191,7 +191,7 @@ class Devices:
         while True:
             page = await self._call("List", request, timeout_s)
             for document in page.documents:
-                yield device_of(document)
+                yield device_of(document, page.age_ms)
             if not page.next:
                 return
             request.page = page.next

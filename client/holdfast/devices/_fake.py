@@ -16,8 +16,8 @@ from holdfast.v1 import cache_pb2 as pb
 class FakeDevices:
     """`_client.Service` and `methods.Store` over a `FakeBackend`."""
 
-    elapsed_ms = 0
     has_queues = True
+    elapsed_ms = home = age_ms = 0
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend

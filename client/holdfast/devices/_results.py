@@ -35,6 +35,7 @@ class Device:
         labels: empty if the caller is the device itself.
         delta: the desired fields that are not reported with the same value.
         heard_ms: its last sync or report, up to 30 s early. None: never.
+        age_ms: from a mirror: how old the document may be. 0: it is from the primary.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Device:
     delta: dict[str, Any]
     created_ms: int
     heard_ms: int | None
+    age_ms: int = 0
 
 
 @dataclass(frozen=True)
@@ -55,12 +57,14 @@ class Changes:
         point: the next `since`. Store it together with the settings.
         full: `patch` is the whole section, and all other settings are gone.
         missing: in a watch: there is no document.
+        age_ms: from a mirror: how old the changes may be. 0: they are from the primary.
     """
 
     patch: dict[str, Any]
     point: str
     full: bool = False
     missing: bool = False
+    age_ms: int = 0
 
     def applied_to(self, settings: Mapping[str, Any]) -> dict[str, Any]:
         """The settings after these changes, as a new dict."""
@@ -73,12 +77,11 @@ class Changes:
 
 
 def changes_of(message: Any) -> Changes:
-    return Changes(
-        json.loads(message.patch or "{}"), message.point, message.full, getattr(message, "missing", False)
-    )
+    is_missing = getattr(message, "missing", False)
+    return Changes(json.loads(message.patch or "{}"), message.point, message.full, is_missing, message.age_ms)
 
 
-def device_of(message: Any) -> Device:
+def device_of(message: Any, age_ms: int) -> Device:
     desired, reported, labels = map(_section, (message.desired, message.reported, message.labels))
     return Device(
         message.device,
@@ -88,6 +91,7 @@ def device_of(message: Any) -> Device:
         json.loads(message.delta),
         message.created_ms,
         message.heard_ms or None,
+        age_ms,
     )
 
 

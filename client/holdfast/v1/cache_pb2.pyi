@@ -411,7 +411,9 @@ class MirrorStepResult(_message.Message):
     deleted: _builtins.int
     revision: _builtins.int
     @_builtins.property
-    def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
+    def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]:
+        """With places for keys."""
+
     @_builtins.property
     def range(self) -> Global___MirrorRange:
         """Without an action: the state of the places, and the highest revision that the shard has or has seen in a page."""

@@ -121,7 +121,7 @@ class DevicesGetResponse(_message.Message):
     DOCUMENT_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     age_ms: _builtins.int
-    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
+    """See Devices."""
     @_builtins.property
     def document(self) -> Global___DeviceDocument:
         """Absent: there is none."""
@@ -322,7 +322,7 @@ class DevicesListResponse(_message.Message):
     next: _builtins.bytes
     """Empty: this is the last page."""
     age_ms: _builtins.int
-    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
+    """See Devices."""
     @_builtins.property
     def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]: ...
     def __init__(
@@ -398,7 +398,7 @@ class DevicesSyncResponse(_message.Message):
     request_id: _builtins.str
     """That of the request."""
     age_ms: _builtins.int
-    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
+    """See Devices."""
     def __init__(
         self,
         *,
@@ -461,7 +461,7 @@ class DevicesWatchResponse(_message.Message):
     missing: _builtins.bool
     """There is no document, so the section counts as empty. The watch goes on."""
     age_ms: _builtins.int
-    """From a mirror: the greatest possible age of the answer, ms. 0: it is from the primary."""
+    """See Devices."""
     def __init__(
         self,
         *,

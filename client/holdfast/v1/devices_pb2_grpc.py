@@ -39,6 +39,10 @@ class DevicesStub(object):
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
+    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
+    Watch, and has the age 2^32 - 1.
     """
 
     def __init__(self, channel):
@@ -98,6 +102,10 @@ class DevicesServicer(object):
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
+    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
+    Watch, and has the age 2^32 - 1.
     """
 
     def Update(self, request, context):
@@ -212,6 +220,10 @@ class Devices(object):
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
+    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
+    Watch, and has the age 2^32 - 1.
     """
 
     @staticmethod

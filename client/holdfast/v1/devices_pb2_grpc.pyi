@@ -35,6 +35,10 @@ class DevicesStub:
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
+    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
+    Watch, and has the age 2^32 - 1.
     """
 
     @_typing.overload
@@ -64,6 +68,10 @@ class DevicesAsyncStub(DevicesStub):
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
+    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
+    Watch, and has the age 2^32 - 1.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -89,6 +97,10 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
     1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
+    there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
+    Watch, and has the age 2^32 - 1.
     """
 
     @_abc_1.abstractmethod

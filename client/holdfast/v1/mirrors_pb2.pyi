@@ -37,7 +37,7 @@ class MirrorsFollowRequest(_message.Message):
     namespace: _builtins.str
     """Absent: "default"."""
     peer: _builtins.str
-    """As in Mirror. All three are required."""
+    """As in Mirror. All three are required; with `dry_run` only the first."""
     incarnation: _builtins.int
     consumer_id: _builtins.int
     hashed: _builtins.bool

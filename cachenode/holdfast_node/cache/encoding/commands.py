@@ -37,7 +37,7 @@ from holdfast_node.cache.op import (
     Columns,
     Op,
 )
-from holdfast_node.cache.policy import Consumer, Eviction, Policy, Size
+from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Size
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, SealCommand, Target
 from holdfast_node.v1 import command_pb2 as stored
 
@@ -186,7 +186,8 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     problem = policy.problem()
     if problem:
         raise ValueError(problem)
-    version = SLICED_VERSION if any(policy.limit) or policy.epoch or policy.consumers else VERSION
+    is_of_level_4 = any(policy.limit) or policy.epoch or policy.consumers or policy.mirror.role
+    version = SLICED_VERSION if is_of_level_4 else VERSION
     return _CONTAINER.pack(SET_POLICY, version, stamp_ms) + policy_message(policy).SerializeToString()
 
 
@@ -260,6 +261,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         epoch=policy.epoch,
         consumers=map(Consumer.message, policy.consumers),
         queue_bytes_max=policy.queue_bytes_max,
+        mirror=policy.mirror.message(),
     )
 
 
@@ -275,6 +277,7 @@ def policy_of(message: stored.Policy) -> Policy:
         message.epoch,
         tuple(map(Consumer.of, message.consumers)),
         message.queue_bytes_max,
+        Mirror.of(message.mirror),
     )
     problem = policy.problem()
     if problem:

@@ -37,6 +37,7 @@ from holdfast_node.cache.encoding.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
+from holdfast_node.cache.encoding.mirror_steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
     CACHED,
@@ -47,6 +48,7 @@ from holdfast_node.cache.op import (
     INCREMENT,
     INT64_MAX,
     INT64_MIN,
+    MIRROR_STEP,
     NO_REVISION,
     PRESENT,
     PUT,
@@ -445,6 +447,15 @@ def _queue_range(name: str, message: pb.Operation, part: pb.Take | pb.Confirm) -
     return _places(f"{name}.places", part.places)
 
 
+def _decode_mirror_step(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
+    part = message.mirror_step
+    _no_key("mirror_step", message)
+    check_known("mirror_step", part)
+    span = _places("page.places", part.places)
+    step = decode_step(part, span, units)
+    return Op(sequence, MIRROR_STEP, b"", _not_after(message), zlib.crc32(data), range=span, step=step)
+
+
 def _place(field: str, key: bytes, units: Units | None) -> bytes:
     """The place of a key. Refuses a key outside its bounds."""
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
@@ -499,4 +510,5 @@ _DECODERS: dict[str, Callable[[int, pb.Operation, bytes, Units | None], Op]] = {
     "put_many": decode_put_many,
     "take": _decode_take,
     "confirm": _decode_confirm,
+    "mirror_step": _decode_mirror_step,
 }

@@ -27,6 +27,7 @@ from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
 from holdfast_node.cache.keyspace.history import ClosedLine, author_of, change_of, with_author
 from holdfast_node.cache.keyspace.inherited_events import Piece
 from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.mirror_state import CopiedRange, MirrorState, Progress
 from holdfast_node.cache.keyspace.queue_age import QueueAge
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult, TxnOutcome
@@ -77,6 +78,7 @@ class Image:
         self._closed = [line.facts() for line in space.history.closed]
         self.key_count = space.buckets.key_count
         self.byte_count = space.buckets.byte_count
+        self._mirrored = space.mirrored
         self._queues = [
             (queue.copied, queue.copy_revision, queue.replaced_revision, queue.age)
             for queue in space.queues.values()
@@ -182,6 +184,9 @@ class Image:
                 replaced_revision=replaced_revision,
                 **age._asdict(),
             )
+        for (start, end), progress in self._mirrored.ranges:
+            head.mirrored.add(start=start, end=end, **progress._asdict())
+        head.renewed_ms = self._mirrored.renewed_ms
         return head
 
     def _session_chunks(self) -> Iterator[pb.Chunk]:
@@ -247,6 +252,8 @@ class Image:
             digest.update(b"epoch %d" % self.policy.epoch)
         if self._queues:
             digest.update(repr((self.policy.consumers, self.policy.queue_bytes_max, self._queues)).encode())
+        if self.policy.mirror.role:
+            digest.update(repr((self.policy.mirror, self._mirrored)).encode())
         return digest
 
 
@@ -410,6 +417,13 @@ class Builder:
             queue.copied = tuple(starmap(KeyRange, zip(stored.copied[::2], stored.copied[1::2], strict=True)))
             queue.copy_revision, queue.replaced_revision = stored.copy_revision, stored.replaced_revision
             queue.age = QueueAge(stored.since_ms, stored.round_ms, stored.round_revision, stored.reached)
+        ranges = (
+            CopiedRange(
+                KeyRange(each.start, each.end), Progress(each.revision, each.complete_ms, each.asked_ms)
+            )
+            for each in head.mirrored
+        )
+        space.mirrored = MirrorState(tuple(ranges), head.renewed_ms)
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms
         space.hand = head.hand

@@ -21,7 +21,8 @@ from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.expiry import Deadlines
 from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, History, change_of
 from holdfast_node.cache.keyspace.inherited_events import Change
-from holdfast_node.cache.policy import Policy, Size
+from holdfast_node.cache.keyspace.mirror_state import NO_MIRROR_STATE
+from holdfast_node.cache.policy import Mirror, Policy, Role, Size
 from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 _DEADLINE = struct.Struct("<Q")
@@ -34,7 +35,7 @@ class Keyspace:
 
     __slots__ = (
         "_queued_events", "buckets", "evicted_total", "evicts_left", "expired_total", "hand",
-        "has_full_queue", "history", "level",
+        "has_full_queue", "history", "is_read_only", "level", "mirrored",
         "new_events", "policy", "queues", "revision", "stamp_ms", "visits_left",
     )  # fmt: skip
 
@@ -51,6 +52,9 @@ class Keyspace:
         self._queued_events = 0  # those of the history that the queues have had
         # A queue that refuses writes was full when this entry began.
         self.has_full_queue = False
+        self.mirrored = NO_MIRROR_STATE
+        # Another cluster takes the writes, or may do so, at the stamp of this entry.
+        self.is_read_only = False
         # Events since State.take_events was last called; None: there are no watchers.
         self.new_events: list[Change] | None = None
         # How many keys this entry may still evict, and visit.
@@ -71,9 +75,30 @@ class Keyspace:
         self.stamp_ms = max(self.stamp_ms, stamp_ms)
         self.evicts_left = EVICT_KEYS_MAX
         self.visits_left = EVICT_VISITS_MAX
+        if self.policy.mirror.role:
+            self.is_read_only = self.refuses_writes_at(self.stamp_ms)
         if self.queues:
             self._queued_events = len(self.history.events)
             self.has_full_queue = any(q.is_full and not q.consumer.starts_over for q in self.queues.values())
+
+    def refuses_writes_at(self, stamp_ms: int) -> bool:
+        """Whether the namespace's part in a mirror forbids writes."""
+        mirror = self.policy.mirror
+        if mirror.role == Role.LEASED:
+            return stamp_ms >= self.mirrored.renewed_ms + mirror.silence_ms
+        return mirror.is_copy or mirror.role == Role.SUPERSEDED
+
+    def follow_role(self, before: Mirror) -> None:
+        """The policy has just replaced one with this part in a mirror."""
+        mirror, self.is_read_only = self.policy.mirror, False
+        self.mirrored = self.mirrored.under(mirror, before, self.stamp_ms)
+        if mirror.ends_watches(before):
+            self.restart_history()
+
+    def restart_history(self) -> None:
+        """No watch can continue, so whoever keeps copies of keys reads them again."""
+        self.history, self._queued_events = History(), 0
+        self.revision = self.history.oldest_revision = self.revision + 1
 
     def set_policy(self, policy: Policy) -> None:
         """Also starts the queues of new consumers, and drops those of former ones."""

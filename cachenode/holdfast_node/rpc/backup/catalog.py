@@ -21,6 +21,8 @@ from holdfast_node.access import table as t
 from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import LOCAL
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
+from holdfast_node.cache.policy import Mirror
+from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Refusal, ids
@@ -148,6 +150,9 @@ class CatalogCalls:
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
         namespace = convert.namespace_asked(request.namespace, leading.state.level)
+        if leading.state.level >= MIRRORS_LEVEL:
+            mirror = Mirror.of(request.namespace.mirror).after_loss()
+            namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
         async with self._writer.lock:
             restore = own_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:

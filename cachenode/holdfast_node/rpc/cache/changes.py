@@ -22,7 +22,8 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method, methods_of
 from holdfast_node.rpc.cache.queue_waits import QueueWaits
-from holdfast_node.rpc.cache.queues import PAUSE_S, Queues
+from holdfast_node.rpc.cache.queues import Queues
+from holdfast_node.rpc.cache.shard_calls import PAUSE_S
 from holdfast_node.rpc.text import add_text_to_changes
 from holdfast_node.v1.frame_pb2 import Receipt
 
@@ -93,6 +94,7 @@ class ChangesService:
             changes=page.changes,
             places=page.places,
             is_copy=page.is_copy,
+            revision=page.revision,
             middle=page.middle,
             next=b"" if page.places.end == take.places.end else page.places.end,
             incarnation=incarnation,

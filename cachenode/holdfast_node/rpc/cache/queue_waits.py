@@ -23,7 +23,8 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.rpc.cache.queues import PAUSE_S, abandon
+from holdfast_node.rpc.cache.queues import abandon
+from holdfast_node.rpc.cache.shard_calls import PAUSE_S
 from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
 

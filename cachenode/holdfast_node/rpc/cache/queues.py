@@ -6,9 +6,10 @@ import asyncio
 import math
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import Any, Final
 
-from holdfast.errors import BusyError, HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
@@ -22,9 +23,8 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler
 from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.rpc.cache.shard_calls import PAUSE_S, ask_patiently
 
-PAUSE_S: Final = 0.025
-"""Before something that was not ready is asked again."""
 NEWS_S: Final = 1.0
 """How long this node may take to learn of a new consumer."""
 PARALLEL_MAX: Final = 16
@@ -130,22 +130,10 @@ class Queues:
             rest = part = KeyRange((result.next or part.start) if result.more else part.end, rest.end)
 
     async def _ask(self, namespace: str, operation: pb.Operation, consumer: int, call: Call) -> Answered:
-        """Waits for a shard that is busy, or does not have the consumer yet."""
-        while True:
-            step = Call(call.caller.cleared(namespace), self._context.now())
-            step.deadline = call.deadline
-            if step.deadline <= step.began:
-                raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
-            try:
-                return await self._gateway.ask(Asked(namespace, operation), step)
-            except BusyError as busy:
-                pause_s = max(PAUSE_S, busy.retry_after_ms / 1000)
-                if self._context.now() + 2 * pause_s >= call.deadline:
-                    raise
-            finally:
-                step.end()
-            await asyncio.sleep(pause_s)
-            await self.consumer(namespace, call, number=consumer)
+        still_exists = partial(self.consumer, namespace, call, number=consumer)
+        return await ask_patiently(
+            self._context, self._gateway, Asked(namespace, operation), call, still_exists
+        )
 
     # ---- creating and dropping ----
 

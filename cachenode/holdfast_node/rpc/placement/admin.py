@@ -6,6 +6,7 @@ They run on the leader of the placement group; leader.py takes them there.
 from __future__ import annotations
 
 import asyncio
+import secrets
 from typing import Any
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
@@ -16,6 +17,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.access.table import RESTORE
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
+from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
@@ -285,7 +287,9 @@ class PlacementAdmin:
         if request.namespace.name == JOBS_NAMESPACE:
             request = jobs_namespace.creation(request, leading.state.level)
         namespace = placement_convert.namespace_asked(request.namespace, leading.state.level)
-        _check_not_restoring(leading, namespace.name)
+        if leading.state.level >= MIRRORS_LEVEL:
+            namespace = namespace._replace(home=new_home())
+        check_not_restoring(leading, namespace.name)
         command = new_namespace(
             leading.state,
             leading.loads,
@@ -305,7 +309,7 @@ class PlacementAdmin:
         )
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
-        _check_not_restoring(leading, request.name)
+        check_not_restoring(leading, request.name)
         if request.name == JOBS_NAMESPACE:
             jobs_namespace.check_change(request)
         command = commands.SetNamespace(
@@ -334,7 +338,7 @@ class PlacementAdmin:
             raise messages.invalid(
                 "confirm", "must repeat the name of the namespace: all of its keys are deleted"
             )
-        _check_not_restoring(leading, request.name)
+        check_not_restoring(leading, request.name)
         shards = leading.state.row(request.name)  # before they are deleted
         answer = await self._leader.propose(leading, commands.DeleteNamespace(request.name), request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
@@ -387,7 +391,12 @@ def node_message(leading: Leading, number: int) -> pb.Node:
     )
 
 
-def _check_not_restoring(leading: Leading, name: str) -> None:
+def new_home() -> int:
+    """For `Namespace.home`."""
+    return 1 + secrets.randbelow(2**32 - 1)
+
+
+def check_not_restoring(leading: Leading, name: str) -> None:
     """A change could drop keys that the restore has loaded."""
     restore = leading.state.access.get(RESTORE)
     if restore is not None and name in restore.namespaces:

@@ -264,6 +264,8 @@ def namespace_message(
         limits=limits_message(namespace.limits),
         eviction_policy=namespace.eviction_policy,
         consumers=[_consumer_message(consumer, len(shards), known) for consumer in namespace.consumers],
+        mirror=namespace.mirror.message(),
+        home=namespace.home,
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),

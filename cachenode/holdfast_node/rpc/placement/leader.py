@@ -42,7 +42,9 @@ from holdfast_node.rpc.placement import convert as placement_convert
 
 TIMEOUT_S = 10.0
 CONFIRMED_WITHIN_S = 1.0
-_READS = frozenset(name for name in METHODS if name.startswith(("Get", "List", "Explain")))
+_READS = frozenset(name for name in METHODS if name.startswith(("Get", "List", "Explain", "Status")))
+_LONG = frozenset(("Follow", "Status", "Promote", "SetSuccessor"))
+"""They wait for all shards of a namespace, so they get the caller's time."""
 _REPEATABLE = _READS | {"JoinCluster"}
 """JoinCluster is idempotent: a node that joins again with the same incarnation gets the same answer."""
 _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
@@ -113,6 +115,8 @@ class LeaderCalls:
             if not await self._forwarder.lives(address, HEALTH_TIMEOUT_S / max(1, len(self._unconnected()))):
                 raise error(Reason.STOPPED, f"the node at {address} does not answer")
             timeout_s = ATTEMPT_TIMEOUT_S if may_repeat else TIMEOUT_S
+            if name in _LONG:
+                timeout_s = call.deadline - self._context.now()
             return await self._forwarder.ask(
                 address, name, message, timeout_s, metadata=headers, is_write=name not in _READS
             )

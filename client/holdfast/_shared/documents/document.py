@@ -54,8 +54,13 @@ class Document:
         key_revision: the revision of its key; 0 if the document does not exist yet. Set it after a write.
     """
 
-    def __init__(self, device: str, value: bytes, key_revision: int, now_ms: int) -> None:
-        """Raises WRONG_TYPE if the key has another kind of value."""
+    def __init__(
+        self, device: str, value: bytes, key_revision: int, now_ms: int, home: int | None = None
+    ) -> None:
+        """Raises WRONG_TYPE if the key has another kind of value.
+
+        home: that of the namespace from which it was read; None: the one that has written it.
+        """
         self.device, self.key_revision, self.now_ms = device, key_revision, now_ms
         try:
             self.record = record = DeviceRecord.FromString(_unpacked(value))
@@ -65,6 +70,9 @@ class Document:
             record.created_ms = now_ms
         elif not value.startswith((PLAIN, DEFLATED)) or not record.created_ms:
             raise self._foreign()
+        self._is_copy = home is not None and home != record.home
+        if home is not None:
+            record.home = home
         self._created_ms = record.created_ms
         self._age_ms = now_ms - self._created_ms
         desired, reported, labels = record.desired, record.reported, record.labels
@@ -87,10 +95,10 @@ class Document:
         """Gives the key's revision to the latest changes, which have none. Returns that of the section."""
         if not (revisions := stored.revisions):
             return 0
-        if 0 < (last := revisions[-1]) < self.key_revision:
+        if 0 < (last := revisions[-1]) < self.key_revision and not self._is_copy:
             return last
-        if last or max(stored.trail[:1] or revisions[:]) >= self.key_revision:
-            revisions[:] = [self.key_revision] * len(revisions)  # it is from a shard with higher revisions
+        if self._is_copy or last or max(stored.trail[:1] or revisions[:]) >= self.key_revision:
+            revisions[:] = [self.key_revision] * len(revisions)  # they were counted by another shard
             stored.ClearField("trail")
         else:
             revisions[:] = [revision or self.key_revision for revision in revisions[:]]
@@ -153,8 +161,10 @@ class Document:
     # ---- points ----
 
     def _tag(self, name: str) -> str:
-        """Identifies the section, so that points of other sections, devices or deleted documents fail."""
+        """Makes the points of other sections, devices and namespaces fail, and those of deleted documents."""
         origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
+        if home := self.record.home:
+            origin = f"{home}/{origin}"
         return base64.urlsafe_b64encode(hashlib.blake2s(origin.encode()).digest())[:6].decode()
 
     def _point(self, name: str, tag: str) -> str:

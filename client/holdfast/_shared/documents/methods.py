@@ -34,6 +34,10 @@ class Store(Protocol):
 
     now_ms: int
     """The cluster's time at the last answer."""
+    home: int
+    """As Namespace.home."""
+    age_ms: int
+    """How old the reads since the last write may be. 0: they are from the namespace's primary."""
 
     @property
     def has_queues(self) -> bool:
@@ -77,7 +81,7 @@ def check_request(request: Any) -> None:
 
 async def _read(store: Store, device: str) -> Document:
     value, revision = await store.read(device.encode())
-    return Document(device, value, revision, store.now_ms)
+    return Document(device, value, revision, store.now_ms, store.home)
 
 
 async def _unless_changed(store: Store, document: Document, **kind: Any) -> int:
@@ -136,7 +140,8 @@ async def _patch(
         has_changed = _apply(document, given, rules, replace=request.replace)
         # A retry always stores its receipt, because the first attempt may still arrive.
         must_write = has_changed or not document.key_revision or bool(receipt and request.waited_ms)
-        if not ("reported" in texts and document.hear()) and not must_write:
+        # A mirror sends devices their settings, but cannot record that it has heard them.
+        if not ("reported" in texts and not store.age_ms and document.hear()) and not must_write:
             return document, before
         if receipt is not None:
             receipt.answer = 0 if has_changed else before + 1
@@ -207,7 +212,7 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
                 response.next = store.place_of(item.key)
                 return response
             with suppress(RefusedError, UnicodeDecodeError):  # another kind of key
-                document = Document(item.key.decode(), item.value, item.revision, store.now_ms)
+                document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
                 size += document.record.ByteSize()
                 if _matches(document, request, labels):
                     response.documents.append(document.message(with_fields=False))

@@ -1,0 +1,1 @@
+"""What a shard does as a part of a mirror."""

@@ -1,0 +1,199 @@
+"""Executes the steps of a mirror in a shard: pages, their comparison, renumbering and renewals.
+
+Invariants:
+- A page changes no key of a range that has had a page of a later revision. So steps may come late, twice and
+  in any order, and need no session.
+- A step takes effect in all of its range up to `next`, in one revision, or not at all.
+- A step has an effect only if its sender and the shard agree about the namespace's part in the mirror.
+
+See docs/design/mirror.md.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from dataclasses import replace
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from holdfast.errors import Reason
+from holdfast.keys import KeyRange
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, counted_bytes
+from holdfast_node.cache.keyspace.eviction import RECENCY_NEW
+from holdfast_node.cache.keyspace.history import DELETED, PUT
+from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.keyspace.mirror_state import Progress
+from holdfast_node.cache.op import MirroredChange, MirrorStep, Op
+from holdfast_node.cache.policy import Role
+from holdfast_node.cache.results import OpResult
+
+CLOCK_SKEW_MS_MAX: Final = 5000
+"""By which a page's `asked_ms` may be ahead of this shard's clock. It may be from another shard's."""
+_DISAGREES: Final = OpResult(
+    int(Reason.BUSY), message="the shard has other settings for the mirror than this node", retry_after_ms=20
+)
+_NEEDED_ROLE: Final[dict[int, int]] = {
+    pb.MirrorStep.ACTION_APPLY: Role.FOLLOWING,
+    pb.MirrorStep.ACTION_COMPARE: Role.FOLLOWING,
+    pb.MirrorStep.ACTION_RENUMBER: Role.PROMOTING,
+    pb.MirrorStep.ACTION_RENEW: Role.LEASED,
+}
+_KEY: Final = attrgetter("key")
+
+# The kind of the event, the key, its new record and its old one.
+_Difference = tuple[int, bytes, bytes | None, bytes | None]
+
+
+def write(space: Keyspace, op: Op) -> OpResult:
+    """Applies one step. The value of its result is a MirrorStepResult."""
+    span, step, mirror = op.range, op.step, space.policy.mirror
+    assert step is not None, "only steps come here"
+    assert span is not None, "the decoder gives every step a range"
+    if step.mirror != mirror or mirror.role != _NEEDED_ROLE.get(step.action, mirror.role):
+        return _DISAGREES
+    result = pb.MirrorStepResult(clock_ms=space.stamp_ms)
+    if step.action == pb.MirrorStep.ACTION_RENUMBER:
+        result.next = _renumber(space, span, step.revision)
+    elif step.action == pb.MirrorStep.ACTION_RENEW:
+        renewed_ms = max(space.mirrored.renewed_ms, min(step.complete_ms, space.stamp_ms))
+        space.mirrored = replace(space.mirrored, renewed_ms=renewed_ms)
+    elif not step.action:
+        _describe(space, span, result)
+    elif refusal := _page(space, span, step, result):
+        return refusal
+    return OpResult(value=result.SerializeToString())
+
+
+def _describe(space: Keyspace, span: KeyRange, result: pb.MirrorStepResult) -> None:
+    found, least = result.range, space.mirrored.least(span)
+    found.places.start, found.places.end = span
+    found.keys = space.buckets.key_count
+    if least is not None:
+        found.is_copied, found.complete_ms = True, least.complete_ms
+        found.age_ms = max(0, space.stamp_ms - least.asked_ms)
+    result.revision = max([space.revision, *(each.progress.revision for each in space.mirrored.ranges)])
+
+
+def _held(space: Keyspace, span: KeyRange) -> tuple[list[tuple[bytes, bytes]], bytes]:
+    """As many records as one step may visit, and the key after them; b'': there is none."""
+    held = list(islice(space.buckets.items(*span), limits.DELETE_VISITS_MAX + 1))
+    return held, held.pop()[0] if len(held) > limits.DELETE_VISITS_MAX else b""
+
+
+def _renumber(space: Keyspace, span: KeyRange, revision: int) -> bytes:
+    """Makes no events: the history starts again when the promotion ends."""
+    held, following = _held(space, span)
+    for key, record in held:
+        recency, before, deadline_ms = HEADER.unpack_from(record)
+        if before < revision:
+            space.buckets.set(key, HEADER.pack(recency, revision, deadline_ms) + record[HEADER_BYTES:])
+    space.revision = max(space.revision, revision)
+    return following
+
+
+def _page(space: Keyspace, span: KeyRange, step: MirrorStep, result: pb.MirrorStepResult) -> OpResult | None:
+    """Applies or compares a page. Returns the refusal, if there is one."""
+    if refusal := _refusal(space, span, step):
+        return refusal
+    changes = step.changes
+    if step.is_copy:
+        held, result.next = _held(space, span)
+        span = KeyRange(span.start, result.next or span.end)
+        named = set(map(_KEY, changes))
+        surplus = (MirroredChange(DELETED, key, b"", 0) for key, _ in held if key not in named)
+        changes = tuple(sorted((*changes, *surplus), key=_KEY))
+    differences = _differences(space, span, step.revision, changes)
+    replaced = [
+        (kind, key, old)
+        for kind, key, new, old in differences
+        if old is not None and (new is None or new[HEADER_BYTES:] != old[HEADER_BYTES:])
+    ]
+    if step.action == pb.MirrorStep.ACTION_COMPARE:
+        replaced = _list(space, replaced, result)
+    elif refusal := _store(space, differences):
+        return refusal
+    else:
+        progress = Progress(step.revision, step.complete_ms, min(step.asked_ms, space.stamp_ms))
+        space.mirrored = space.mirrored.advanced(span, progress)
+    result.overwritten = sum(kind == PUT for kind, _, _ in replaced)
+    result.deleted = len(replaced) - result.overwritten
+    return None
+
+
+def _refusal(space: Keyspace, span: KeyRange, step: MirrorStep) -> OpResult | None:
+    if step.asked_ms > space.stamp_ms + CLOCK_SKEW_MS_MAX:
+        message = f"is {step.asked_ms}, after this cluster's clock, {space.stamp_ms}: count from clock_ms"
+        return OpResult(int(Reason.INVALID), message=message, field="asked_ms")
+    is_copied = all(progress for _, progress in space.mirrored.parts(span))
+    if not (is_copied or step.is_copy):
+        message = (
+            "the page has changes of a range that was never copied to this mirror: follow a new consumer that"
+            " copies, and confirm only pages that were applied"
+        )
+        return OpResult(int(Reason.CONDITION_FAILED), message=message, field="consumer_id")
+    if len(space.mirrored.ranges) >= limits.MIRROR_RANGES_MAX and len(space.mirrored.parts(span)) < 3:
+        message = f"the shard has had {limits.MIRROR_RANGES_MAX} separate pages: apply one that covers them"
+        return OpResult(int(Reason.TOO_MANY_KEYS), message=message)
+    return None
+
+
+def _differences(
+    space: Keyspace, span: KeyRange, revision: int, changes: tuple[MirroredChange, ...]
+) -> list[_Difference]:
+    """What the changes would do, in those parts of the range that have had no later page."""
+    found: list[_Difference] = []
+    for part, progress in space.mirrored.parts(span):
+        if progress is not None and progress.revision > revision:
+            continue
+        high = bisect_left(changes, part.end, key=_KEY) if part.end else len(changes)
+        for kind, key, value, ttl_ms in changes[bisect_left(changes, part.start, key=_KEY) : high]:
+            new, old = None, space.buckets.get(key)
+            if kind == PUT:
+                new = HEADER.pack(RECENCY_NEW, space.revision + 1, ttl_ms and space.stamp_ms + ttl_ms) + value
+            if _content(new) != _content(old):
+                found.append((kind, key, new, old))
+    return found
+
+
+def _content(record: bytes | None) -> tuple[int, bytes] | None:
+    return None if record is None else (HEADER.unpack_from(record)[2], record[HEADER_BYTES:])
+
+
+def _store(space: Keyspace, differences: list[_Difference]) -> OpResult | None:
+    growth = sum(
+        (counted_bytes(key, new) if new else 0) - (counted_bytes(key, old) if old else 0)
+        for _, key, new, old in differences
+    )
+    if growth > 0 and space.over_budget(growth):
+        message = f"the mirror's shard has no room for {growth} more bytes, and a mirror evicts no key"
+        return OpResult(int(Reason.OUT_OF_SPACE), message=message)
+    if differences:
+        space.revision += 1
+    for kind, key, new, old in differences:
+        space.change(kind, key, space.revision, new, old)
+    return None
+
+
+def _list(
+    space: Keyspace, replaced: list[tuple[int, bytes, bytes]], result: pb.MirrorStepResult
+) -> list[tuple[int, bytes, bytes]]:
+    """Adds the records to the result, by their places, until it is full. Returns those that it has."""
+    room = limits.SCAN_BYTES_MAX
+    for count, (kind, key, record) in enumerate(replaced):
+        if room <= 0:
+            result.next = key
+            return replaced[:count]
+        room -= counted_bytes(key, record)
+        _, revision, deadline_ms = HEADER.unpack_from(record)
+        result.replaced.add(
+            kind=pb.Event.KIND_PUT if kind == PUT else pb.Event.KIND_DELETED,
+            key=key,
+            value=record[HEADER_BYTES:],
+            revision=revision,
+            ttl_ms=deadline_ms and max(deadline_ms - space.stamp_ms, 1),
+        )
+    return replaced

@@ -1,0 +1,45 @@
+"""Asks a shard on behalf of a service that has checked the caller's rights itself."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from holdfast.errors import BusyError, Reason, error
+
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.request import Answered, Asked
+
+PAUSE_S: Final = 0.025
+"""Before something that was not ready is asked again."""
+
+
+async def ask_patiently(
+    context: NodeContext,
+    gateway: Gateway,
+    asked: Asked,
+    call: Call,
+    before_retry: Callable[[], Awaitable[object]],
+) -> Answered:
+    """Waits for a shard that is busy, or has not learned of a setting yet. Raises HoldfastError.
+
+    before_retry: raises if the setting is gone, so that waiting cannot help.
+    """
+    while True:
+        step = Call(call.caller.cleared(asked.namespace), context.now())
+        step.deadline = call.deadline
+        if step.deadline <= step.began:
+            raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
+        try:
+            return await gateway.ask(asked, step)
+        except BusyError as busy:
+            pause_s = max(PAUSE_S, busy.retry_after_ms / 1000)
+            if context.now() + 2 * pause_s >= call.deadline:
+                raise
+        finally:
+            step.end()
+        await asyncio.sleep(pause_s)
+        await before_retry()
