@@ -37,9 +37,9 @@ _MARKER_WITHOUT_FLAG: Final = OpResult(
 
 
 def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
-    """Serves a Take. Changes nothing."""
+    """Serves a Take, whose `if_revision` is its copy number. Changes nothing."""
     assert op.range is not None, "the decoder gives every Take a range"
-    if (queue := space.queues.get(op.consumer)) is None:
+    if (queue := space.queues.get(op.consumer)) is None or queue.consumer.copy_number < op.if_revision:
         return _NO_CONSUMER
     now_ms = now_ms or space.stamp_ms
     if op.meaning == SET_ASIDE:

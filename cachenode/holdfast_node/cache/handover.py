@@ -65,6 +65,8 @@ def joined(
         for number, queue in whole.queues.items():
             if (following := space.queues.get(number)) is not None:
                 queue.extend(following, shift_ms)
+                if following.consumer.copy_number < queue.consumer.copy_number:  # as in `set_policy`
+                    queue.copy_revision = whole.revision = whole.revision + 1
             else:  # no earlier page was of its keys
                 queue.copy_revision = whole.revision
     whole.history = History.joined(

@@ -54,12 +54,13 @@ class Consumer(NamedTuple):
     """Somebody for whom each shard of a namespace keeps a queue of changes.
 
     Attributes:
-        id: never reused. Only `bytes_max` may change under one id.
+        id: never reused. Only `bytes_max`, and `copy_number` with `copies`, may change under one id.
         prefix, hash_bytes: it gets the keys whose places have this prefix after so many bytes.
         stores: it writes to a database. So it gets only writes and removals, and no cached values.
         copies: it first gets the keys that exist.
         bytes_max: of its queue in one shard, counted as the keys are.
         starts_over: a full queue is dropped, and the keys are copied again. False: writes are refused.
+        copy_number: when it grows, the keys are copied again.
     """
 
     id: int
@@ -70,6 +71,7 @@ class Consumer(NamedTuple):
     copies: bool = True
     bytes_max: int = QUEUE_BYTES_DEFAULT
     starts_over: bool = False
+    copy_number: int = 0
 
     def wants(self, place: bytes) -> bool:
         return place.startswith(self.prefix, self.hash_bytes)

@@ -209,7 +209,12 @@ def _changed_consumers(
     if asked is None:
         return tuple(kept.values())
     old = kept.get(asked.name)
+    copy_number = max(asked.copy_number, old.copy_number if old else 0)
+    if old is not None and copy_number:
+        old = old._replace(copies=True, copy_number=copy_number)
     asked = asked._replace(
+        copies=asked.copies or copy_number > 0,
+        copy_number=copy_number,
         id=old.id if old else new_id,
         hash_bytes=HASH_BYTES * namespace.hashed,
         bytes_max=asked.bytes_max or (old.bytes_max if old else QUEUE_BYTES_DEFAULT),

@@ -122,7 +122,7 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
         settings = msgspec.structs.replace(
             settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
-            copy="overwrite" if trust == "cache" else "none",
+            copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,
         )  # fmt: skip
         entry = await jobs.change(job, settings=_plain(settings), paused=False)
         if waits and (entry := await common.started(jobs, job)).phase in {"retrying", "stopped"}:

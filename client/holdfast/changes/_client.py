@@ -74,6 +74,7 @@ class ChangeQueues:
         stores: bool = False,
         bytes_max: int | None = None,
         starts_over: bool = False,
+        copy_number: int = 0,
         timeout_s: float | None = None,
     ) -> Consumer:
         """Adds a consumer, which gets every change from now on. It may be repeated, to change `bytes_max`.
@@ -86,6 +87,7 @@ class ChangeQueues:
                 eviction, and nothing that `holdfast.patterns` caches. `wait` waits for it.
             bytes_max: the size of its queue in each shard, at least 1 MiB. Default: 64 MiB.
             starts_over: a full queue is dropped and the keys are copied again. Default: it refuses writes.
+            copy_number: raise it to get all keys that exist once more. The queue stays.
             timeout_s: seconds until the call fails.
         """
         size = 0 if bytes_max is None else whole(bytes_max, "bytes_max")
@@ -98,6 +100,7 @@ class ChangeQueues:
             "stores": flag(stores, "stores"),
             "bytes_max": size,
             "starts_over": flag(starts_over, "starts_over"),
+            "copy_number": checked_revision("copy_number", copy_number),
         }
         request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
         consumers = (await self._call("SetNamespace", request, self._slow(timeout_s))).namespace.consumers

@@ -114,7 +114,16 @@ class FakeChanges:
     async def _create(self, request: Any, _: float) -> Any:
         asked = request.set_consumer
         asked.bytes_max = asked.bytes_max or 64 << 20
+        asked.copies |= asked.copy_number > 0
         if known := self._queues.get(asked.name):
+            if asked.copy_number > known.consumer.copy_number:
+                known.consumer.copy_number, known.consumer.copies, known.copied_to = (
+                    asked.copy_number,
+                    True,
+                    b"",
+                )
+            asked.copy_number = known.consumer.copy_number
+            asked.copies |= asked.copy_number > 0
             asked.id, known.consumer.bytes_max = known.consumer.id, asked.bytes_max
             if asked != known.consumer:
                 raise invalid("set_consumer", f"consumer {asked.name} has other settings: drop it first")

@@ -55,6 +55,7 @@ class Consumer(NamedTuple):
     copies: bool = False
     bytes_max: int = 0
     starts_over: bool = False
+    copy_number: int = 0
     backlog: Backlog = Backlog()
 
 

@@ -122,12 +122,15 @@ class Take(_message.Message):
     PLACES_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
+    COPY_NUMBER_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Consumer.id."""
     limit: _builtins.int
     """1..1000. 0: 1000."""
     refused: _builtins.bool
     """As in ChangesTakeRequest."""
+    copy_number: _builtins.int
+    """BUSY until the shard has reached this Consumer.copy_number."""
     @_builtins.property
     def places(self) -> Global___Places: ...
     def __init__(
@@ -137,10 +140,11 @@ class Take(_message.Message):
         places: Global___Places | None = ...,
         limit: _builtins.int = ...,
         refused: _builtins.bool = ...,
+        copy_number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "limit", b"limit", "places", b"places", "refused", b"refused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "copy_number", b"copy_number", "limit", b"limit", "places", b"places", "refused", b"refused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

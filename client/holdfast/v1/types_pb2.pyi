@@ -533,6 +533,7 @@ class Consumer(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     HASH_BYTES_FIELD_NUMBER: _builtins.int
     FIGURES_FIELD_NUMBER: _builtins.int
+    COPY_NUMBER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """1..64 characters of [a-z0-9._-]."""
     prefix: _builtins.bytes
@@ -551,6 +552,10 @@ class Consumer(_message.Message):
     """Only in answers: never reused."""
     hash_bytes: _builtins.int
     """Only in answers: how many bytes of a place come before its key."""
+    copy_number: _builtins.int
+    """Raise it to get all keys that exist once more, beside the queued changes. That also sets `copies`. A lower
+    number changes nothing.
+    """
     @_builtins.property
     def figures(self) -> Global___QueueFigures:
         """Only in answers of ListNamespaces."""
@@ -567,10 +572,11 @@ class Consumer(_message.Message):
         id: _builtins.int = ...,
         hash_bytes: _builtins.int = ...,
         figures: Global___QueueFigures | None = ...,
+        copy_number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["figures", b"figures"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "figures", b"figures", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_max", b"bytes_max", "copies", b"copies", "copy_number", b"copy_number", "figures", b"figures", "hash_bytes", b"hash_bytes", "id", b"id", "name", b"name", "prefix", b"prefix", "starts_over", b"starts_over", "stores", b"stores"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -112,6 +112,11 @@ class WriteBehind:
             await self._check_is_free(seen)
         await self._storing.call(partial(self._table.claim, seen, self._run.job.path, settings.term))
         if self._state.term != settings.term:
+            if settings.copy == "overwrite":  # only now: a worker of the term before would skip the copy
+                await self._changes.create(
+                    self._consumer.name, prefix=self._consumer.prefix, stores=True,
+                    copy_number=settings.copy_number,
+                )  # fmt: skip
             self._state = State(term=settings.term, is_copying=settings.copy != "none")
             await self._save()
 

@@ -24,6 +24,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         consumer_id: with `incarnation`, names the queue that has every change since the term began.
         copy: what happens to keys that are only copied. "careful": those with a time to live may be fills of
             `Cached`, so they replace no row.
+        copy_number: that of the consumer, which the job raises when it has claimed the table.
         term: new when the job is created, and whenever an operator has said which side is right.
     """
 
@@ -32,6 +33,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     consumer_id: int
     incarnation: int
     copy: Literal["none", "careful", "overwrite"] = "none"
+    copy_number: int = 0
     creates_table: bool = False
     term: str = msgspec.field(default_factory=new_term)
 

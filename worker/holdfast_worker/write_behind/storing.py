@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
+from holdfast._shared.documents.methods import SCHEMA_KEY
 from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
@@ -26,6 +27,7 @@ PARTS: Final = 8
 """A transaction that fails because of a row is repeated in so many parts."""
 ORDER_PAUSES_S: Final = (0.0, 0.1)
 """Before further tries of rows that may need another row first, which another job may be storing."""
+_TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
 class Storing:
@@ -91,6 +93,8 @@ class Storing:
         for change in changes:
             key, value = change.key, change.value
             try:
+                if key == SCHEMA_KEY or (change.copied and key.startswith(_TAGS)):
+                    continue
                 if value is None:
                     removals.append(Row(key, "remove", (made.key_cell(key),)))
                 elif value.startswith(RESERVED):

@@ -318,7 +318,8 @@ class ChangeQueue:
         self.age = QueueAge(min(times, default=0), min(times, default=0))
         self.records = self.records.joined(following.records.shifted(shift_ms))
         self.refused = self.refused.joined(following.refused.shifted(shift_ms))
-        self.copied = _united((*self.copied, *following.copied))
+        if following.consumer.copy_number == self.consumer.copy_number:
+            self.copied = _united((*self.copied, *following.copied))
         self.copy_revision = max(self.copy_revision, following.copy_revision)
         self.replaced_revision = max(self.replaced_revision, following.replaced_revision)
 

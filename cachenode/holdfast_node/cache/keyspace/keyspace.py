@@ -106,7 +106,10 @@ class Keyspace:
         before, self.queues = self.queues, {}
         for consumer in policy.consumers:
             queue = self.queues[consumer.id] = before.get(consumer.id) or ChangeQueue(consumer, self.revision)
-            queue.consumer = consumer
+            copy_number, queue.consumer = queue.consumer.copy_number, consumer
+            if consumer.copy_number > copy_number:
+                self.revision += 1  # so that no earlier page counts as a part of the new copy
+                queue.copy_again(self.revision)
             queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
 
     def unqueued_changes(self) -> list[Change]:

@@ -178,7 +178,7 @@ class Queues:
 
     async def _reach_all_shards(self, namespace: str, consumer: Consumer, call: Call) -> None:
         """A shard answers a Take only once it has the queue, and its successors inherit that."""
-        take = pb.Take(consumer=consumer.id, refused=True)
+        take = pb.Take(consumer=consumer.id, refused=True, copy_number=consumer.copy_number)
         try:
             await self.consumer(namespace, call, number=consumer.id)
             async for _ in self.pages(namespace, take, call):
