@@ -1,0 +1,244 @@
+"""Write-behind as operators use it: the commands, a node, a worker process, and an SQLite file."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import holdfast
+import pytest
+from holdfast import HoldfastError, Reason
+from holdfast.patterns import BlockingCached
+from holdfast_worker.destinations import Database
+from holdfast_worker.run import Run, StoppedError
+from holdfast_worker.store import Jobs
+from holdfast_worker.write_behind import job as write_behind
+
+from tests.integration.process_cluster import ProcessCluster, eventually
+from tests.integration.secured_cluster import command
+
+ERROR, USAGE = 1, 2
+
+
+class Site:
+    """Each test uses its own name for a namespace, a job and a table."""
+
+    def __init__(self, cluster, path):
+        self.cluster, self.path, self.url = cluster, path, f"sqlite:///{path}"
+        self.sql("PRAGMA journal_mode = WAL")
+
+    def sql(self, statement):
+        with closing(sqlite3.connect(self.path, timeout=60, isolation_level=None)) as database:
+            return database.execute(statement).fetchall()
+
+    def run(self, line, status=0):
+        return command(self.cluster, line, status)
+
+    def client(self, namespace, options=""):
+        self.run(f"namespace create {namespace} {options}")
+        return holdfast.connect_blocking(self.cluster.endpoints, namespace=namespace, timeout_s=60)
+
+    def await_problem(self, name, phase, text):
+        def is_shown():
+            shown = self.run(f"job list -n {name}", None)[0]
+            return shown["phase"] == phase and text in shown["problem"]
+
+        eventually(is_shown, f"job {name} is {phase} with {text!r}")
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    home = tmp_path_factory.mktemp("write-behind")
+    with closing(ProcessCluster(home, nodes=1)) as cluster:
+        cluster.start(init=True)
+        made = Site(cluster, home / "rows.db")
+        words = ["worker", "--endpoints", cluster.endpoints, "--database", made.url]
+        with subprocess.Popen([sys.executable, "-m", "holdfast.cli", *words]) as worker:
+            try:
+                yield made
+            finally:
+                worker.terminate()
+
+
+def stored(client, key, value):
+    client.put(key, value if isinstance(value, str) else json.dumps(value))
+    client.changes.wait(key)
+
+
+def test_a_copy_writes_and_removals_reach_the_table_but_no_invalidation(site):
+    """The copy adds a fill of `Cached` only where it has no row."""
+    site.sql("CREATE TABLE users (id INTEGER PRIMARY KEY, city TEXT)")
+    site.sql("INSERT INTO users VALUES (1, 'old'), (2, 'newer than its fill'), (3, 'only here')")
+    with site.client("users") as client:
+        cached = BlockingCached(client, "user/", lambda _: {"address": {"city": "fill"}}, ttl=600)
+        cached.get("2")
+        client.put_many({"user/1": '{"address": {"city": "copied"}}', "other": "x"})
+        site.run(
+            "write-behind create users -n users --prefix user/ --table users --column city=address.city --copy"
+        )
+        assert site.sql("SELECT city FROM users") == [("copied",), ("newer than its fill",), ("only here",)]
+
+        cached.invalidate_all()
+        client.remove("user/3")
+        client.changes.wait("user/3")
+        stored(client, "user/4", {})
+    assert site.sql("SELECT * FROM users") == [(1, "copied"), (2, "newer than its fill"), (4, None)]
+
+
+def test_devices_have_rows_until_they_are_deleted(site):
+    """The schema of the namespace is no device."""
+    with site.client("fleet", "--eviction noevict") as client:
+        columns = "desired:json,fw=reported.firmware,heard:timestamp"
+        site.run(
+            f"write-behind create fleet -n fleet --devices --table fleet --column {columns} --create-table"
+        )
+        client.devices.set_schema({"type": "object"})
+        for name in ("lamp", "gone"):
+            client.devices.update(name, desired={"on": True}, reported={"firmware": "1.2"})
+            client.changes.wait(name)
+        client.devices.delete("gone")
+        client.changes.wait("gone")
+    assert site.sql("SELECT name, desired, fw FROM fleet") == [("lamp", '{"on":true}', "1.2")]
+    assert site.run("write-behind refused fleet") == []
+
+
+def test_refused_writes_are_listed_tried_again_and_discarded(site):
+    """A later write replaces one, and whoever waits for one gets the reason."""
+    site.sql("CREATE TABLE parents (name TEXT PRIMARY KEY)")
+    site.sql("CREATE TABLE orphans (key TEXT PRIMARY KEY, value TEXT REFERENCES parents)")
+    with site.client("orphans") as client:
+        site.run("write-behind create orphans -n orphans --table orphans")
+        for key in "abcd":
+            with pytest.raises(HoldfastError, match="FOREIGN KEY") as raised:
+                stored(client, key, f"parent of {key}")
+            assert raised.value.reason is Reason.NOT_STORED
+        listed = site.run("write-behind refused orphans")
+        assert sorted((each["key"], each["value"]) for each in listed) == [
+            (k, f"parent of {k}") for k in "abcd"
+        ]
+
+        assert site.run("write-behind discard orphans a") == {"discarded": 1}
+        site.sql(
+            "INSERT INTO parents VALUES ('parent of a'), ('parent of b'), ('parent of c'), ('parent of d')"
+        )
+        stored(client, "b", "parent of a")
+        assert site.run("write-behind retry orphans")["refused"] == 0
+    assert site.sql("SELECT * FROM orphans ORDER BY key") == [
+        ("b", "parent of a"), ("c", "parent of c"), ("d", "parent of d"),
+    ]  # fmt: skip
+
+
+def test_a_command_that_fails_leaves_no_job_and_a_table_has_one(site):
+    """A job that was deleted frees its table."""
+    with site.client("single") as client:
+        create = "write-behind create {} -n single --table single --prefix {}/"
+        assert "has no table single" in site.run(create.format("a", "a"), ERROR)["error"]["message"]
+        site.run(create.format("a", "a") + " --create-table")
+        assert "job single/a writes table" in site.run(create.format("b", "b"), ERROR)["error"]["message"]
+        assert [each.name for each in client.changes.list()] == ["write-behind.a"]
+
+        site.run("job delete single/a")
+        site.run(create.format("a", "b"))
+        stored(client, "b/k", "v")
+    assert site.sql("SELECT * FROM single") == [("k", "v")]
+
+
+def test_the_job_waits_for_a_table_that_has_changed_and_keeps_what_expires(site):
+    """It names the cause, refuses no row, and does not create the table again."""
+    with site.client("moved") as client:
+        site.run("write-behind create moved -n moved --table moved --create-table")
+        site.sql("ALTER TABLE moved RENAME TO aside")
+        client.put("k", "v", ttl_ms=10)
+        site.await_problem("moved", "retrying", "has no table moved")
+        eventually(lambda: client.get("k").value is None, "the key expires")
+        site.sql("ALTER TABLE aside RENAME TO moved")
+        client.changes.wait("k")
+    assert site.sql("SELECT * FROM moved") == [("k", "v")]
+
+
+def test_a_database_that_has_lost_transactions_stops_the_job_until_the_cache_is_trusted(site):
+    """The new copy replaces rows, and the queue is kept."""
+    with site.client("lost") as client:
+        site.run("write-behind create lost -n lost --table lost --create-table")
+        stored(client, "removed", "v")
+        client.put("k", "new", ttl_ms=600_000)
+        client.changes.wait("k")
+        site.sql("UPDATE lost SET value = 'old'")
+        site.sql("UPDATE holdfast_positions SET position = position - 1 WHERE table_name = 'lost'")
+        client.remove("removed")
+        site.await_problem("lost", "stopped", "the database has lost transactions")
+        site.run("write-behind resolve lost --trust cache")
+    assert site.sql("SELECT * FROM lost") == [("k", "new")]
+
+
+def test_a_queue_that_is_gone_stops_the_job_until_the_database_is_trusted(site):
+    """That deletes the keys of the prefix, so it needs a confirmation."""
+    with site.client("gap") as client:
+        site.run("write-behind create gap -n gap --prefix p/ --table gap --create-table")
+        stored(client, "p/k", "row")
+        client.changes.drop("write-behind.gap", discard=True)
+        client.put_many({"p/k": "older", "other": "stays"})
+        site.await_problem("gap", "stopped", "its queue is gone")
+        site.run("write-behind resolve gap --trust database", USAGE)
+        site.run("write-behind resolve gap --trust database --confirm gap")
+        assert [item.key for item in client.scan(prefix="")] == [b"other"]
+        stored(client, "p/next", "v")
+    assert site.sql("SELECT * FROM gap ORDER BY key") == [("k", "row"), ("next", "v")]
+
+
+def in_this_process(site, name, act):
+    """Calls `act` with the Run of a job whose destination no worker has."""
+    site.client(name).close()
+    site.run(f"write-behind create {name} -n {name} --to nowhere --table {name} --create-table --no-wait")
+
+    async def run():
+        async with asyncio.timeout(60), holdfast.connect(site.cluster.endpoints, namespace=name) as client:
+            await act(Run((await Jobs(client).get(name, name)).job, client, Database(site.url)))
+
+    asyncio.run(run())
+
+
+def test_a_recovered_cluster_stops_the_job(site):
+    """Its rows may be newer than the keys."""
+
+    async def act(run):
+        run.job.settings["incarnation"] -= 1
+        with pytest.raises(StoppedError, match=r"was recovered.* resolve recovered/recovered --trust"):
+            await write_behind.work(run)
+
+    in_this_process(site, "recovered", act)
+
+
+def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
+    """The later one is made just after the refused one was taken."""
+
+    async def act(run):
+        client, take, handed_in = run.client, run.client.changes.take, asyncio.Event()
+        await client.put("k", "older")
+        await client.changes.confirm(await take(run.job.consumer), {b"k": "refused once"})
+        job = write_behind.WriteBehind(run)
+        hand_in = job._hand_in
+
+        async def take_and_write(*arguments, **options):
+            page = await take(*arguments, **options)
+            if page.changes and options.get("refused"):
+                await client.put("k", "newer")
+                await handed_in.wait()
+                if not job._turn.locked():
+                    await client.changes.wait("k")
+            return page
+
+        client.changes.take, job._hand_in = take_and_write, lambda page: handed_in.set() or hand_in(page)
+        running = asyncio.create_task(job.run())
+        while run.items < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        running.cancel()
+        await asyncio.wait([running])
+        await job.aclose()
+
+    in_this_process(site, "race", act)
+    assert site.sql("SELECT * FROM race") == [("k", "newer")]
