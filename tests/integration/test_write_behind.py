@@ -44,7 +44,7 @@ class Site:
 
     def await_problem(self, name, phase, text):
         def is_shown():
-            shown = self.run(f"job list -n {name}", None)[0]
+            shown = self.run(f"job show {name}")
             return shown["phase"] == phase and text in shown["problem"]
 
         eventually(is_shown, f"job {name} is {phase} with {text!r}")
@@ -74,11 +74,12 @@ def test_a_copy_writes_and_removals_reach_the_table_but_no_invalidation(site):
     site.sql("CREATE TABLE users (id INTEGER PRIMARY KEY, city TEXT)")
     site.sql("INSERT INTO users VALUES (1, 'old'), (2, 'newer than its fill'), (3, 'only here')")
     with site.client("users") as client:
-        cached = BlockingCached(client, "user/", lambda _: {"address": {"city": "fill"}}, ttl=600)
+        cached = BlockingCached(client, prefix="user/", load=lambda _: {"address": {"city": "fill"}}, ttl=600)
         cached.get("2")
         client.put_many({"user/1": '{"address": {"city": "copied"}}', "other": "x"})
         site.run(
-            "write-behind create users -n users --prefix user/ --table users --column city=address.city --copy"
+            "write-behind create users -n users --prefix user/ --table users --copy"
+            " --column city=address.city"
         )
         assert site.sql("SELECT city FROM users") == [("copied",), ("newer than its fill",), ("only here",)]
 
@@ -136,9 +137,9 @@ def test_a_command_that_fails_leaves_no_job_and_a_table_has_one(site):
     """A job that was deleted frees its table."""
     with site.client("single") as client:
         create = "write-behind create {} -n single --table single --prefix {}/"
-        assert "has no table single" in site.run(create.format("a", "a"), ERROR)["error"]["message"]
+        assert "has no table single" in site.run(create.format("a", "a"), ERROR)["error"]
         site.run(create.format("a", "a") + " --create-table")
-        assert "job single/a writes table" in site.run(create.format("b", "b"), ERROR)["error"]["message"]
+        assert "job single/a writes table" in site.run(create.format("b", "b"), ERROR)["error"]
         assert [each.name for each in client.changes.list()] == ["write-behind.a"]
 
         site.run("job delete single/a")
@@ -217,11 +218,11 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
     """The later one is made just after the refused one was taken."""
 
     async def act(run):
-        client, take, handed_in = run.client, run.client.changes.take, asyncio.Event()
+        client, handed_in = run.client, asyncio.Event()
         await client.put("k", "older")
-        await client.changes.confirm(await take(run.job.consumer), {b"k": "refused once"})
         job = write_behind.WriteBehind(run)
-        hand_in = job._hand_in
+        take, hand_in = job._changes.take, job._hand_in
+        await client.changes.confirm(await take(run.job.consumer), {b"k": "refused once"})
 
         async def take_and_write(*arguments, **options):
             page = await take(*arguments, **options)
@@ -232,7 +233,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
                     await client.changes.wait("k")
             return page
 
-        client.changes.take, job._hand_in = take_and_write, lambda page: handed_in.set() or hand_in(page)
+        job._changes.take, job._hand_in = take_and_write, lambda page: handed_in.set() or hand_in(page)
         running = asyncio.create_task(job.run())
         while run.items < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)

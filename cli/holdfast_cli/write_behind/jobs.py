@@ -78,11 +78,11 @@ async def create(options: Options, request: Request) -> Outcome:
         )  # fmt: skip
         entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
         if not request.no_wait:
-            entry = await common.started(jobs, entry.job)
+            entry = await common.settled(jobs, entry.job)
             if entry.phase in {"retrying", "stopped"} and not await jobs.state(job):
                 await jobs.delete(job)
                 await client.changes.drop(name, discard=True)
-                raise CommandError("no job was created. With --no-wait it is, and waits until this is solved")
+                raise CommandError(f"{await common.problem_of(jobs, entry)}. No job was created")
         return await _outcome(jobs, entry, waits=not request.no_wait)
 
 
@@ -125,8 +125,9 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,
         )  # fmt: skip
         entry = await jobs.change(job, settings=_plain(settings), paused=False)
-        if waits and (entry := await common.started(jobs, job)).phase in {"retrying", "stopped"}:
-            raise CommandError(f"the decision is saved, but job {job.path} does not work yet")
+        if waits and (entry := await common.settled(jobs, job)).phase in {"retrying", "stopped"}:
+            problem = await common.problem_of(jobs, entry)
+            raise CommandError(f"the decision is saved, but job {job.path} is {entry.phase}: {problem}")
         return await _outcome(jobs, entry, waits=waits)
 
 
@@ -159,7 +160,9 @@ async def _outcome(jobs: Jobs, entry: Entry, *, waits: bool) -> Outcome:
     keys = f"the keys at {bytes_text(bytes.fromhex(settings.prefix))}" if settings.prefix else "all keys"
     stores = "stores" if entry.phase == "running" else "will store"
     text = f"job {entry.job.path} {stores} {keys} in table {settings.mapping.label}"
-    return Outcome(common.fields_of(entry, await common.problem_of(jobs, entry)), text)
+    if problem := await common.problem_of(jobs, entry):
+        note(f"warning: job {entry.job.path} is {entry.phase}, so writes are only queued: {problem}")
+    return Outcome(common.fields_of(entry, problem), text)
 
 
 async def _copied(jobs: Jobs, job: Job) -> Entry:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -34,6 +35,8 @@ GAP_S: Final = 0.02
 FULL_ROWS: Final = 1000
 PROBE_S: Final = 5.0
 """An idle job checks its database so often."""
+DOUBT_S: Final = 10.0
+"""A job says that it works after its first round, or this time. A claim passes even if a row is locked."""
 REPORT_S: Final = 0.5
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
 """Between the tries of refused rows. The pause doubles while none of them is stored."""
@@ -82,6 +85,8 @@ class WriteBehind:
         self._turn = asyncio.Lock()  # for the table
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
         self._has_refused = asyncio.Event()
+        self._figures: dict[str, object] = {}
+        self._works_at = math.inf
 
     async def aclose(self) -> None:
         await self._storing.close()
@@ -89,7 +94,7 @@ class WriteBehind:
     async def run(self) -> None:
         await self._changes.take(self._consumer, limit=1)  # only to see that the queue has no gap
         await self._claim()
-        self._report()
+        self._works_at = time.monotonic() + DOUBT_S
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(
@@ -181,11 +186,14 @@ class WriteBehind:
         return refusals
 
     async def _on_round(self, ended: Round) -> None:
-        if self._state.is_copying and ended.all_complete_ms:
+        if not ended.all_complete_ms:
+            return
+        if self._state.is_copying:
             async with self._turn:
                 self._state.is_copying = False
                 await self._save()
-            self._report(done=None, total=None)
+        self._works_at = 0
+        self._report(done=None, total=None)
 
     # ---- refused rows ----
 
@@ -234,7 +242,9 @@ class WriteBehind:
 
     def _report(self, **figures: object) -> None:
         doing = "copying to" if self._state.is_copying else "storing in"
-        self._run.report(doing=f"{doing} {self._settings.mapping.label}", **figures)
+        self._figures |= figures
+        if time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
+            self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._figures)
 
 
 def _reasons(page: ChangePage, refusals: dict[bytes, Refusal]) -> Refusals:
