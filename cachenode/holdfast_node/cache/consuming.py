@@ -21,7 +21,8 @@ from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, INCREMENT, PUT, REMOVAL, SET_ASIDE, Op
+from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, SET_ASIDE, Op
+from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.results import OpResult
 
 FULL_RETRY_MS: Final = 1000
@@ -53,11 +54,14 @@ def write(space: Keyspace, op: Op) -> OpResult:
         return _confirm(space, op)
     if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and _is_stored(space, op.key):
         return _MARKER_WITHOUT_FLAG
-    if not (op.meaning or space.has_full_queue):
+    if not (op.meaning or space.has_full_queue or op.txn):
         return operations.write(space, op)
+    operations.expire_named(space, op)  # or the conditions would be judged by keys that are about to go
     space.queue_changes()
     steps = operations.expected_steps(space, op)
     for queue in space.queues.values():
+        if queue.consumer.stores and (refusal := _hidden_write(queue.consumer, steps)):
+            return refusal
         for step in steps:
             if queue.consumer.wants(step.key) and (refusal := _refusal(space, queue, step)):
                 return refusal
@@ -74,6 +78,22 @@ def write(space: Keyspace, op: Op) -> OpResult:
 
 def _is_stored(space: Keyspace, key: bytes) -> bool:
     return any(queue.consumer.stores and queue.consumer.wants(key) for queue in space.queues.values())
+
+
+def _hidden_write(consumer: Consumer, steps: tuple[Op, ...]) -> OpResult | None:
+    """Refuses a transaction in which a later step hides a write, which the consumer would then not get."""
+    written: dict[bytes, Op] = {}
+    for step in steps:
+        earlier = written.get(step.key)
+        if step.meaning == REMOVAL or (step.kind in _STORING and not step.meaning):
+            written[step.key] = step
+        elif earlier and consumer.wants(step.key) and (step.meaning or step.kind == DELETE != earlier.kind):
+            message = (
+                f"a plain delete or a cached put follows a write of the same key, so consumer {consumer.name}"
+                " could not store that write: send them one after the other"
+            )
+            return OpResult(int(Reason.INVALID), message=message, field="txn")
+    return None
 
 
 def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:

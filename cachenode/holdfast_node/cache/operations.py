@@ -234,7 +234,15 @@ def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
     if op.txn is not None:
         compares, then, otherwise = op.txn
         steps = then if all(_holds(compare, record_of(compare.key)) for compare in compares) else otherwise
-    return () if any(_condition(step, record_of(step.key)) for step in steps) else steps
+    firsts = {step.key: step for step in reversed(steps)}  # later steps find another record
+    return () if any(_condition(step, record_of(key)) for key, step in firsts.items()) else steps
+
+
+def expire_named(space: Keyspace, op: Op) -> None:
+    """Expires those of the operation's keys that are due, as the operation itself would."""
+    record_of, keys = space.buckets.get, op.keys()
+    if due := [key for key in keys if (record := record_of(key)) is not None and space.is_due(record)]:
+        space.expire(due)
 
 
 def _transaction(space: Keyspace, op: Op) -> OpResult:
