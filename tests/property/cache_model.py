@@ -110,7 +110,8 @@ class Model:
                     self.keys[key] = self.keys[key]._replace(recency=min(3, self.keys[key].recency + 1))
         elif opened.kind == commands.SET_POLICY:
             assert opened.policy
-            self.policy = opened.policy
+            if opened.policy.epoch >= self.policy.epoch:
+                self.policy = opened.policy
         elif opened.kind == commands.EVICT and self.policy.eviction is Eviction.CLOCK:
             self.evicts_left = min(self.evicts_left, opened.keys_max)
             self.evict(Size(), [])
@@ -186,7 +187,7 @@ class Model:
                     return result if known == data else OpResult(int(Reason.SEQUENCE_REUSED))
         named = op.keys()
         for_expiry = [key for key in named if self.late(key)]
-        if op.range is not None:
+        if op.range is not None and not op.consumer:
             within = sorted(key for key in self.keys if key in op.range)
             if len(within) > limits.DELETE_KEYS_MAX and not op.paged:
                 return OpResult(int(Reason.TOO_MANY_KEYS))

@@ -20,7 +20,8 @@ from typing import Any, NamedTuple
 
 from tests.sim.crash_points import crash_points
 from tests.sim.evictions import EVICTIONS_SEEN
-from tests.sim.plan import PROFILES, SPREAD, make_plan
+from tests.sim.ledger import QUEUES_SEEN
+from tests.sim.plan import PROFILES, SPREAD, Profile, make_plan
 from tests.sim.reshape_schedule import schedule_of
 from tests.sim.violation import Violation
 
@@ -173,16 +174,24 @@ def problems(total: Result, profile: str | None) -> list[str]:
     if total.void:
         found.append(f"{len(total.void)} schedules in which too little happened: {total.void[:10]}")
     profiles = [PROFILES[profile]] if profile else [PROFILES[name] for name in SPREAD]
-    kinds = {kind for each in profiles for kind in (*each.faults, *each.reshapes, *each.settings)}
+    kinds = {
+        kind for each in profiles for kind in (*each.faults, *each.reshapes, *each.settings, *each.consumers)
+    }
     never = sorted(kind for kind in kinds if not total.faults[kind])
     if never:
         found.append(f"faults that never took effect:  {', '.join(never)}")
     for each in profiles:
-        expected = EVICTIONS_SEEN if each.settings else RESHAPES_SEEN if each.reshapes else ()
-        never = [what for what in expected if not total.counts[what]]
+        never = [what for what in _events_of(each) if not total.counts[what]]
         if never:
             found.append(f"events that never happened: {', '.join(never)}")
     return found
+
+
+def _events_of(profile: Profile) -> tuple[str, ...]:
+    """What a campaign of this profile must have counted."""
+    if profile.consumers:
+        return QUEUES_SEEN
+    return EVICTIONS_SEEN if profile.settings else RESHAPES_SEEN if profile.reshapes else ()
 
 
 def summary(total: Result, seconds: float) -> str:

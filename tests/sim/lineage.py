@@ -9,17 +9,20 @@ Source: docs/design/placement.md#splits-merges-and-moves; docs/decisions/0006-re
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Any
 
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast_node.cache.encoding import commands
+from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, INCREMENT, PUT, REMOVAL, Op
 from holdfast_node.cache.policy import UNITS, Policy
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.cache.state import State
 
-from tests.property.cache_model import Model
+from tests.property.cache_model import Model, Refused
 from tests.sim import violation as rule
 from tests.sim.book import GroupBook, Version
 from tests.sim.violation import Violation
@@ -39,7 +42,14 @@ def contents_of(state: State) -> Contents:
 
 
 class LineageModel(Model):
-    """The simple cache model, extended by seals and by targets that continue from them."""
+    """The simple cache model, extended by seals and by targets that continue from them.
+
+    It has no queues of changes. It accepts what a replica answers for them, and ledger.py checks the effects.
+
+    Attributes:
+        answers: those of the replica, for the operations of the next entry.
+        writes: (key, revision, value, whether it is cached) of each write. A removal has the value None.
+    """
 
     def __init__(self, policy: Policy) -> None:
         super().__init__(policy)
@@ -47,6 +57,9 @@ class LineageModel(Model):
         self.max_aborted_plan = 0
         self.place = (0, 0)
         """log position of the next entry"""
+        self.answers: Iterator[OpResult] = iter(())
+        self._answer = OpResult()
+        self.writes: list[tuple[bytes, int, bytes | None, bool]] = []
 
     def apply(self, entry: bytes) -> list[list[OpResult]]:
         """A SealCommand has no results. Its effect is in the state."""
@@ -79,6 +92,36 @@ class LineageModel(Model):
         if mine:
             self.sealed = None
         self.max_aborted_plan = max(self.max_aborted_plan, entry.plan)
+
+    # ---- consumers -----------------------------------------------------------------------------------
+
+    def operation(self, op: Op | None, data: bytes, session: dict[str, Any] | None) -> OpResult:
+        self._answer = next(self.answers)
+        return super().operation(op, data, session)
+
+    def write(self, op: Op) -> OpResult:
+        answer, revision = self._answer, self.revision
+        if answer.error and (op.consumer or "consumer" in answer.message):
+            raise Refused(Reason(answer.error))
+        if op.consumer:
+            self.revision += bool(op.refusals)
+            return answer
+        result = super().write(op)
+        steps: Iterable[tuple[Op, OpResult]] = [(op, result)]
+        if op.txn is not None and result.txn is not None:
+            steps = zip(
+                op.txn.then if result.txn.succeeded else op.txn.otherwise, result.txn.results, strict=True
+            )
+        for step, outcome in steps:
+            if step.meaning == REMOVAL and self.policy.consumers and self.revision == revision:
+                self.revision += 1  # of a key that does not exist
+                result = result._replace(revision=self.revision)
+            if step.meaning == REMOVAL:
+                self.writes.append((step.key, self.revision, None, False))
+            elif step.kind in (PUT, COMPARE_AND_SET, INCREMENT):
+                value = b"%d" % outcome.number if step.kind == INCREMENT else step.value
+                self.writes.append((step.key, self.revision, value, step.meaning == CACHED))
+        return result
 
     # ---- hand-over -----------------------------------------------------------------------------------
 
@@ -223,7 +266,7 @@ class LineageBook(GroupBook):
         bare = [[_as_result(result) for result in run] for run in results]
         if data[0] in SEAL_COMMANDS:
             bare = []
-        self.model.place = (index, term)
+        self.model.place, self.model.answers = (index, term), chain.from_iterable(bare)
         super().applied(node, index, term, data, bare, state, now)
         if index < self.model_index:
             return

@@ -72,6 +72,7 @@ class Profile(NamedTuple):
         reshape_acts: minimal and maximal number of them.
         placement_moves: kinds of reshapes.ACTS, with weights. Every second seed has some of them, too.
         settings: kinds of evictions.ACTS, with weights. Empty: the namespace keeps CLOCK and has no limits.
+        consumers: kinds of consumers.ACTS, with weights. Empty: the namespace has no consumers.
     """
 
     faults: dict[str, int]
@@ -88,6 +89,7 @@ class Profile(NamedTuple):
     reshape_acts: tuple[int, int] = (6, 10)
     placement_moves: dict[str, int] = {}  # noqa: RUF012 - never changed
     settings: dict[str, int] = {}  # noqa: RUF012 - never changed
+    consumers: dict[str, int] = {}  # noqa: RUF012 - never changed
 
 
 OFTEN = LogLimits(snapshot_after_bytes=700, trailing_bytes=0)
@@ -184,6 +186,19 @@ PROFILES["eviction"] = Profile(
     reshape_acts=(3, 6),
     settings={"evict-by": 5, "noevict": 2, "budget": 1, "limit": 2},
 )  # fmt: skip
+PROFILES["queues"] = Profile(
+    {"kill": 3, "power": 3, "power-all": 1, "isolate": 3, "stall": 1, "pause": 2, "slow-disk": 2,
+     "transfer": 3, "snapshot": 3},
+    Workload(think_seconds=0.035, reads=0.1, ttls=0.2, patience_seconds=(0.2, 0.8, 2.0), read_backs=0.0),
+    acts=(4, 7),
+    seconds=3.0,
+    groups=(1, 2),
+    log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
+    wal=WalOptions(segment_bytes=48 << 10, segments_max=3),
+    reshapes={"split": 4, "merge": 4, "move": 2, "at-phase": 1},
+    reshape_acts=(5, 8),
+    consumers={"crash-worker": 1, "table-down": 2},
+)  # fmt: skip
 PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
     {"isolate": 4, "stall": 4, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
     Workload(think_seconds=0.15, levels=(1, 1, 3, 1), ttls=0.05),
@@ -245,6 +260,8 @@ def make_plan(seed: int, profile: str | None = None, replicas: int | None = None
         acts += [act(what.placement_moves) for _ in range(rng.randint(1, 4))]
     if what.settings:
         acts += [act(what.settings) for _ in range(rng.randint(2, 5))]
+    if what.consumers:
+        acts += [act(what.consumers) for _ in range(rng.randint(2, 4))]
     shape = random.Random(f"{seed}/shape")
     groups, pieces = shape.choice(what.groups), shape.randrange(3)
     return Plan(

@@ -1,7 +1,7 @@
 """Runs a plan of the profile `reshape`: whole nodes whose shards split, merge and move.
 
 In half of the runs the placement group moves, too. The profile `eviction` also changes the settings of the
-namespace: see evictions.py.
+namespace: see evictions.py. The profile `queues` gives it consumers: see consumers.py.
 """
 
 from __future__ import annotations
@@ -9,24 +9,26 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from holdfast_node.cache.policy import Policy
-from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_node.cache.policy import Consumer, Policy
+from holdfast_node.feature_levels import EVICTION_LEVEL, QUEUES_LEVEL
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Planning
 from holdfast_node.placement.cluster import Policy as Planned
-from holdfast_node.placement.commands import SetPlanning
+from holdfast_node.placement.commands import SetNamespace, SetPlanning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
 
-from tests.sim import evictions
+from tests.sim import consumers, evictions
 from tests.sim import violation as rule
 from tests.sim.clients import Client
 from tests.sim.cluster import SimNode
 from tests.sim.core_cluster import NAMESPACE, CoreCluster, CoreNode
 from tests.sim.faults import FAULTS, Fault
+from tests.sim.ledger import Ledger, Table
 from tests.sim.lineage import LineageBook
 from tests.sim.plan import PROFILES, Act, Plan, Profile
 from tests.sim.reshapes import ACTS
@@ -233,9 +235,106 @@ class EvictionSchedule(ReshapeSchedule):
         return report
 
 
+class QueueSchedule(ReshapeSchedule):
+    """Reshapes of a namespace whose changes go to a database and to a copy."""
+
+    def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, trace)
+        rng, world = random.Random(f"{plan.seed}/consumers"), self.cluster.world
+        prefix, sizes = rng.choice((b"", b"k")), (500, 900, 10_000)
+        self.ledger = Ledger(
+            Consumer(0, "database", prefix, stores=True, copies=False, bytes_max=rng.choice(sizes)),
+            Consumer(0, "copy", bytes_max=rng.choice(sizes), starts_over=True),
+        )
+        self.cluster.check_entry = self._check_entry
+        self.workers: list[consumers.Worker] = []
+        for table, latest in ((self.ledger.database, 0.6), (self.ledger.copy, 1.5)):
+            world.at(world.now + rng.uniform(0, latest), partial(self._subscribe, table))
+            for _ in range(2):
+                number, workload = 100 + len(self.workers), PROFILES[plan.profile].workload
+                self.workers.append(consumers.Worker(self.cluster, number, f"{plan.seed}", workload, table))
+
+    def run(self) -> Report:
+        """Raises Violation."""
+        with patch.object(namespaces, "_QUEUE_BYTES_MIN", 1):
+            return super().run()
+
+    def _settings(self, rng: random.Random) -> dict[str, Any]:
+        policy = rng.choice((Policy(), Policy(400), Policy(700)))
+        return {"policy": policy, "eviction_policy": rng.choice(("", "lru")), "level": QUEUES_LEVEL}
+
+    def _make_client(self, number: int, profile: Profile) -> Client:
+        return consumers.Writer(self.cluster, number, f"{self.plan.seed}", profile.workload)
+
+    def _check_entry(self, book: LineageBook) -> None:
+        self.ledger.follow(book)
+        for node in self.cluster.core_nodes():
+            if (shard := node.core.local_replicas.shards.get(book.group)) is not None:
+                self.ledger.check_waits(shard)
+
+    def _subscribe(self, table: Table) -> None:
+        """Asks for the consumer until an answer has its id."""
+        if table.consumer.id:
+            return
+        node, world = self.cluster.placement_leader(), self.cluster.world
+
+        def answered(result: object) -> None:
+            if isinstance(result, Answer) and result.namespace is not None:
+                name = table.consumer.name
+                table.consumer = next(each for each in result.namespace.consumers if each.name == name)
+                self.trace(f"the namespace has {table.consumer}")
+
+        if node is not None and node.core.placement is not None:
+            node.core.placement.propose(SetNamespace(NAMESPACE, set_consumer=table.consumer), answered)
+        world.at(world.now + 0.1, partial(self._subscribe, table))
+
+    def _fault(self, kind: str) -> Fault:
+        return consumers.ACTS.get(kind) or super()._fault(kind)
+
+    def _heal(self) -> None:
+        super()._heal()
+        for worker in self.workers:
+            worker.table.is_down = False
+
+    def _undrained(self) -> str:
+        """Why the tables may still change. Empty: they have everything."""
+        if problem := self._unsettled():
+            return problem
+        shards = [
+            each for node in self.cluster.core_nodes() for each in node.core.local_replicas.shards.values()
+        ]
+        for shard in shards:
+            queued = shard.queue_figures()
+            if shard.state.next_deadline() or any(figures.bytes for figures in queued):
+                for worker in self.workers:
+                    worker.empty_rounds = 0
+                return f"group {shard.entry.group} has queued {queued}, or keys that will expire"
+        busy = [worker.number for worker in self.workers if worker.empty_rounds < 2]
+        return f"the rounds of the workers {busy} still find something" if busy else ""
+
+    def _compare(self) -> None:
+        within = self.cluster.world.now + PATIENCE
+        for worker in self.workers:
+            worker.is_hurried, worker.empty_rounds = True, 0
+        while problem := self._undrained():
+            if self.cluster.world.now > within:
+                raise Violation(rule.DRAINED, f"{PATIENCE} s after the last write: {problem}")
+            self._run_for(0.05)
+        self.ledger.database.check_all()
+        self.ledger.copy.check_all()
+        super()._compare()
+
+    def _report(self) -> Report:
+        report = super()._report()
+        report.counts.update(self.ledger.counts)
+        return report
+
+
 def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Schedule:
     """Creates the schedule for a plan's profile."""
     profile = PROFILES[plan.profile]
+    if profile.consumers:
+        return QueueSchedule(plan, trace)
     if profile.settings:
         return EvictionSchedule(plan, trace)
     return (ReshapeSchedule if profile.reshapes else Schedule)(plan, trace)

@@ -57,6 +57,14 @@ KEYS_KEPT = "a namespace that never evicts loses no key"
 SLICES = "slices add up to at most the limit"
 # Without faults, every shard gets the settings of its namespace, and evicts until it is within them.
 WITHIN_BUDGET = "shards come within their budgets"
+# After a page, and at the end, each row of a consumer is the last write of its key, unless it was refused.
+ROWS = "each row equals the last write of its key"
+ROW_ORDER = "no older row replaces a newer one"
+# An expiry or eviction carries the key's value, if the consumer has not had it.
+LAST_VALUE = "a value outlives its key until it is confirmed"
+FILLS = "no cached value covers a write that is not stored"
+WAITS = "a wait ends only when its write is stored"
+DRAINED = "queues become empty"
 SPIN = "no loop spins"
 CONVERGENCE = "all replicas converge"
 LIVENESS = "writes succeed after healing"
