@@ -17,7 +17,7 @@ _USER = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as 
 
 def free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
+        return int(probe.getsockname()[1])
 
 
 class Postgres:
@@ -39,12 +39,22 @@ class Postgres:
         options = f"-p {self._port} -k {self._folder} -c listen_addresses= {settings}"
         self._run("pg_ctl", "start", "--wait", "--log=log", "-o", options)
 
+    @property
+    def pid(self) -> int:
+        """Of the running server."""
+        return int((self._folder / "data/postmaster.pid").read_text().split()[0])
+
+    def remove_locks(self) -> None:
+        """After a kill. The server would wait for its old process to be reaped, which may never happen."""
+        (self._folder / "data/postmaster.pid").unlink()
+        (self._folder / f".s.PGSQL.{self._port}.lock").unlink()
+
     def stop(self) -> None:
         if (self._folder / "data/postmaster.pid").exists():
             self._run("pg_ctl", "stop", "--mode=fast")
 
     def _run(self, program: str, *arguments: str) -> None:
-        command = [Path(_INITDB or "").with_name(program), "-D", "data", *arguments]
+        command = [str(Path(_INITDB or "").with_name(program)), "-D", "data", *arguments]
         subprocess.run(command, check=True, cwd=self._folder, user=_USER, stdout=subprocess.DEVNULL)
 
     def __exit__(self, *_: object) -> None:

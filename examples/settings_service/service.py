@@ -2,21 +2,25 @@
 
     GET /devices/17                  the device with its settings
     PUT /devices/17/settings/mode    the body becomes the value
+    PUT /devices/17/status           the device reports JSON; with ?wait, the answer follows the row's commit
+    GET /devices/17/status           its last report
     GET /queries                     how often the database was read
 
-With ENDPOINTS it uses Holdfast. All that this changes is in `CachedDevices`.
+With ENDPOINTS it uses Holdfast. All that this changes is in `CachedDevices` and `StatusesBehind`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import sys
 from typing import Any
 
 import holdfast
 import sqlalchemy as sql
 from holdfast.patterns import Cached, PatternError
+from sqlalchemy.dialects import postgresql
 from tornado import web
 
 TABLES = sql.MetaData()
@@ -30,6 +34,14 @@ SETTINGS = sql.Table(
     sql.Column("name", sql.Text, primary_key=True),
     sql.Column("value", sql.Text),
 )
+STATUSES = sql.Table(
+    "statuses",
+    TABLES,
+    sql.Column("device", sql.Integer, primary_key=True),
+    sql.Column("battery", sql.Integer),
+    sql.Column("uptime", sql.Integer),
+)
+_OUTAGES = (PatternError, holdfast.HoldfastError, sql.exc.DBAPIError)
 _READ = (
     sql.select(DEVICES.c.name, SETTINGS.c.name, SETTINGS.c.value)
     .join(SETTINGS)
@@ -79,8 +91,78 @@ class CachedDevices(Devices):
             return await super().set(device, name, value)
 
 
-class Handler(web.RequestHandler):
-    """All three routes."""
+class Statuses:
+    """A report is answered when its row is committed, and fails while the database is down."""
+
+    def __init__(self, engine: sql.Engine) -> None:
+        self.engine = engine
+
+    def select(self, device: int) -> dict[str, Any] | None:
+        query = sql.select(STATUSES.c.battery, STATUSES.c.uptime).where(STATUSES.c.device == device)
+        with self.engine.connect() as connection:
+            row = connection.execute(query).first()
+        return row._asdict() if row else None
+
+    def upsert(self, device: int, status: dict[str, Any]) -> None:
+        row = {"battery": status.get("battery"), "uptime": status.get("uptime")}
+        insert = postgresql.insert(STATUSES).values(device=device, **row)
+        with self.engine.begin() as connection:
+            connection.execute(insert.on_conflict_do_update(index_elements=["device"], set_=row))
+
+    async def get(self, device: int) -> dict[str, Any] | None:
+        return await asyncio.to_thread(self.select, device)
+
+    async def set(self, device: int, status: dict[str, Any], *, wait: bool) -> None:  # noqa: ARG002 - always
+        await asyncio.to_thread(self.upsert, device, status)
+
+
+class StatusesBehind(Statuses):
+    """A report is answered when the cluster has it. A write-behind job for `status/` stores the row."""
+
+    def __init__(self, engine: sql.Engine, client: holdfast.Client) -> None:
+        super().__init__(engine)
+        self.cache = Cached(client, prefix="status/", load=self.select, ttl=300, write_behind=True)
+
+    async def get(self, device: int) -> dict[str, Any] | None:
+        return await self.cache.get(device)
+
+    async def set(self, device: int, status: dict[str, Any], *, wait: bool) -> None:
+        await self.cache.set(device, status, wait=wait)
+
+
+class Answering(web.RequestHandler):
+    """Answers 503 in an outage, without a traceback for each request."""
+
+    def write_error(self, status_code: int, **details: Any) -> None:
+        self.set_status(503 if isinstance(details["exc_info"][1], _OUTAGES) else status_code)
+
+    def log_exception(self, kind: Any, problem: BaseException | None, trace: Any) -> None:
+        if not isinstance(problem, _OUTAGES):
+            super().log_exception(kind, problem, trace)
+
+
+class StatusHandler(Answering):
+    """The reports of devices."""
+
+    def initialize(self, statuses: Statuses) -> None:
+        self.statuses = statuses
+
+    async def get(self, device: str) -> None:
+        found = await self.statuses.get(int(device))
+        if found is None:
+            raise web.HTTPError(404)
+        self.write(found)
+
+    async def put(self, device: str) -> None:
+        try:
+            status = dict(json.loads(self.request.body))
+        except (TypeError, ValueError):
+            raise web.HTTPError(400) from None
+        await self.statuses.set(int(device), status, wait="wait" in self.request.query_arguments)
+
+
+class Handler(Answering):
+    """The other routes."""
 
     def initialize(self, devices: Devices) -> None:
         self.devices = devices
@@ -95,19 +177,18 @@ class Handler(web.RequestHandler):
         if not (name and await self.devices.set(int(device), name, self.decode_argument(self.request.body))):
             raise web.HTTPError(404)
 
-    def write_error(self, status_code: int, **details: Any) -> None:
-        is_outage = isinstance(details["exc_info"][1], PatternError | sql.exc.DBAPIError)
-        self.set_status(503 if is_outage else status_code)
-
 
 async def serve(port: str, url: str, endpoints: str = "") -> None:
     async with contextlib.AsyncExitStack() as stack:
         devices = Devices(url)
+        statuses = Statuses(devices.engine)
         if endpoints:
             connecting = holdfast.connect(endpoints, near_cache=holdfast.NearCache(prefixes=["device/"]))
-            devices = CachedDevices(url, await stack.enter_async_context(connecting))
+            client = await stack.enter_async_context(connecting)
+            devices, statuses = CachedDevices(url, client), StatusesBehind(devices.engine, client)
         paths = (r"/devices/([0-9]{1,9})(?:/settings/(\w+))?", "/queries")
         routes = [(path, Handler, {"devices": devices}) for path in paths]
+        routes.append((r"/devices/([0-9]{1,9})/status", StatusHandler, {"statuses": statuses}))
         web.Application(routes, log_function=lambda _: None).listen(int(port), "127.0.0.1")
         print("ready", flush=True)
         await asyncio.Event().wait()
