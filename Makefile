@@ -69,10 +69,16 @@ chaos-unary: setup ## unary calls of stubs under kills, pauses, splits and merge
 	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --hands 8 $(SERVICE_CHAOS)
 chaos-recover: setup ## destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
 	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-write-behind: setup ## kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
+	$(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 conformance: setup ## six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
+example-write-behind: setup ## the same service takes writes while its database is stopped, and a worker stores them later
+	$(PY) -m examples.settings_service.write_behind $(ARGS)
+example-regions: setup ## two regions 50 ms apart, of which one is lost: the runbook, with its figures (root; ARGS=--help)
+	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
 outages: setup ## Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 8 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
 bench: setup ## measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=COMMIT (ROWS=unary,put-256,...; ARGS=--help)
@@ -88,4 +94,5 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 	@touch .venv/.server $@
 
 .PHONY: help setup run test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
-  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example outages conformance
+  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example outages conformance \
+  chaos-write-behind example-write-behind example-regions

@@ -6,13 +6,14 @@ Exit status: 0 valid · 1 invalid · 2 wrong usage, or a file that is no record 
 from __future__ import annotations
 
 import json
+import math
 import shutil
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import click
 import uvloop
@@ -37,6 +38,8 @@ from holdfast_chaos.plan.workload_generators import GENERATORS
 from holdfast_chaos.record_check import WORKLOADS, Budget, check_record
 from holdfast_chaos.recovery import judge
 from holdfast_chaos.recovery.run import run_seed
+from holdfast_chaos.regions import judge as regions_judge
+from holdfast_chaos.regions import run as regions_run
 from holdfast_chaos.reporting.report import page
 from holdfast_chaos.runner import Outcome, RunOptions, check_run, plan_of, run
 from holdfast_chaos.scenarios import DAMAGE, SCENARIOS, scenario_runs
@@ -48,6 +51,7 @@ CHECK_S: Final = 300.0
 """Limit for all searches of a run. Keys not searched by then are UNKNOWN; `check` can be given more time."""
 _SEVERITY: Final = (0, 3, 1)
 """Exit statuses, best first: of several runs the worst counts."""
+_LIMITS: Final = regions_judge.Limits()
 
 
 class NoRunError(click.ClickException):
@@ -164,9 +168,7 @@ def run_command(
       python -m holdfast_chaos run --nemesis kill-all --nodes 5 --program "my_node_module"
     """  # noqa: D301 - \b is click's, not Python's
     seed = time.time_ns() % 1_000_000 if seed is None else seed
-    if out is not None and out.exists():
-        raise click.UsageError(f"{out} exists already; --out must name a new folder")
-    folder = out or Path("chaos-runs") / time.strftime("%Y%m%dT%H%M%S")
+    folder = _new_folder(out)
     started = ("-m", *program.split()) if program else ()
     facts["hosts"] = facts["hosts"] or ""
     nemeses = nemeses_named(nemesis, facts["nodes"], on_hosts=bool(facts["hosts"]))
@@ -311,6 +313,98 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
     raise SystemExit(_worst_status(known))
 
 
+@root.command("write-behind")
+@click.option("--faults", type=click.IntRange(1), default=100, show_default=True, help="Kills and pauses.")
+@click.option("--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Writes per second.")
+@click.option("--seed", type=int, help="For requests and faults. [default: from the clock]")
+@click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
+@click.option("--worker-program", default="holdfast.cli", help="The same for the command line of a worker.")
+@click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
+def write_behind_command(
+    faults: int, rate: float, seed: int | None, program: str, worker_program: str, out: Path | None
+) -> None:
+    """Kills and pauses workers, nodes and PostgreSQL under a write-behind job, and checks the table.
+
+    \b
+    Examples:
+      # A hundred faults
+      python -m holdfast_chaos write-behind
+      # With a planted bug in the nodes
+      python -m holdfast_chaos write-behind --faults 20 --program "tests.planted NAME holdfast_node"
+    """  # noqa: D301 - \b is click's, not Python's
+    try:  # only this verb needs the examples and a database driver
+        from examples.settings_service import postgres
+        from holdfast_chaos.write_behind import judge, run
+    except ModuleNotFoundError as problem:
+        raise click.UsageError(f"{problem}: run it in the root of a checkout, after `make setup`") from None
+    if not postgres.IS_INSTALLED:
+        raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
+    seed, folder = time.time_ns() % 1_000_000 if seed is None else seed, _new_folder(out)
+    options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
+    click.echo(f"seed {seed}; the logs are in {folder}", err=True)
+    try:
+        seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))
+    except NodeEndedError as problem:
+        raise NoRunError(str(problem)) from problem
+    observed = {name: getattr(seen, name) for name in ("writes", "waits", "reads", "commits")}
+    (folder / "observed.json").write_text(json.dumps(observed), encoding="utf-8")
+    _end_with(judge.judge(seen), folder)
+
+
+@root.command("regions")
+@click.option(
+    "--time", "seconds", type=click.FloatRange(1), default=20.0, show_default=True, help="Of the lag."
+)
+@click.option(
+    "--rate", type=click.FloatRange(10), default=_LIMITS.rate, show_default=True, help="Writes a second."
+)
+@click.option("--delay-ms", type=click.FloatRange(0, 1000), default=50.0, show_default=True, help="Each way.")
+@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="In each region.")
+@click.option("--wipe", is_flag=True, help="The lost region also loses its disks.")
+@click.option("--patient", is_flag=True, help="For a busy machine: judge the data, but no time or rate.")
+@click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
+def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
+    """Mirrors one region to another, loses the first, and goes through the runbook. Needs root.
+
+    \b
+    Examples:
+      # 2000 writes a second, and 50 ms each way
+      python -m holdfast_chaos regions
+      # Further apart; the lost region is built anew
+      python -m holdfast_chaos regions --delay-ms 150 --wipe
+    """  # noqa: D301 - \b is click's, not Python's
+    folder, options = _new_folder(out), regions_run.Options(**facts)
+    if obstacle := host_network.obstacle(with_tunnels=True):
+        raise click.UsageError(f"each region is a host, a network namespace; {obstacle}")
+    host_network.isolate()
+    seen = uvloop.run(regions_run.run(options, folder.resolve(), click.echo))
+    limits = (
+        regions_judge.Limits(0, math.inf, math.inf, math.inf)
+        if patient
+        else _LIMITS._replace(rate=options.rate)
+    )
+    _end_with(regions_judge.judge(seen, limits), folder)
+
+
+def _new_folder(out: Path | None) -> Path:
+    if out is not None and out.exists():
+        raise click.UsageError(f"{out} exists already; --out must name a new folder")
+    return out or Path("chaos-runs") / time.strftime("%Y%m%dT%H%M%S")
+
+
+def _end_with(result: CheckResult, folder: Path) -> NoReturn:
+    """Prints and saves the result of a run that has one checker. Of a valid run, only the logs stay."""
+    (folder / "verdict.json").write_text(json.dumps(as_json([result]), indent=2), encoding="utf-8")
+    for name, figure in result.figures.items():
+        click.echo(f"  {name.replace('_', ' '):<40} {figure}")
+    _print_findings(result)
+    if result.verdict is Verdict.VALID:
+        for data in list(folder.rglob("node-*/data")):
+            shutil.rmtree(data)
+    click.echo(f"{result.verdict.upper()}; the logs are in {folder}")
+    raise SystemExit(EXIT[result.verdict])
+
+
 def _worst_status(known: Iterable[dict[str, Any]]) -> int:
     return max((EXIT[Verdict(line["verdict"])] for line in known), key=_SEVERITY.index, default=0)
 
@@ -440,11 +534,15 @@ def _print(header: Header, results: Iterable[CheckResult]) -> None:
     )
     for result in every:
         click.echo(f"  {result.checker:<16} {result.verdict:<8} {result.checked}".rstrip())
-        for finding in result.findings:
-            where = f"{finding.key}: " if finding.key else ""
-            click.echo(f"    {finding.rule}: {where}{finding.message}")
-            for line in finding.story:
-                click.echo(f"      {line}")
-        if result.found > len(result.findings):
-            click.echo(f"    ... and {result.found - len(result.findings)} more")
+        _print_findings(result)
     click.echo(f"repeat with: {header.command}")
+
+
+def _print_findings(result: CheckResult) -> None:
+    for finding in result.findings:
+        where = f"{finding.key}: " if finding.key else ""
+        click.echo(f"    {finding.rule}: {where}{finding.message}")
+        for line in finding.story:
+            click.echo(f"      {line}")
+    if result.found > len(result.findings):
+        click.echo(f"    ... and {result.found - len(result.findings)} more")

@@ -13,11 +13,13 @@ import subprocess
 import sys
 import termios
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
 COMMAND = (sys.executable, "-m", "holdfast.cli")
 WITHIN_S = 60
+_CONTROLS = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]")
 
 
 class Done(NamedTuple):
@@ -136,11 +138,19 @@ class Terminal:
     def expect(self, text: str) -> None:
         """Reads until the command has written this text, colours and cursor movements aside."""
         deadline = time.monotonic() + WITHIN_S
-        while text not in (plain := re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", self._unread)):
+        while text not in (plain := _CONTROLS.sub("", self._unread)):
             ready, _, _ = select.select([self._ours], [], [], max(0, deadline - time.monotonic()))
             assert ready, f"{text!r} is not in {plain!r}"
             self._unread += os.read(self._ours, 65536).decode(errors="replace")
         self._unread = plain.partition(text)[2]
+
+    def rest(self) -> str:
+        """Reads until the command has ended; returns what it wrote, colours and cursor movements aside."""
+        with suppress(OSError):  # the end of a terminal
+            while data := os.read(self._ours, 65536):
+                self._unread += data.decode(errors="replace")
+        self.process.wait()
+        return _CONTROLS.sub("", self._unread)
 
     def __enter__(self) -> Self:
         return self

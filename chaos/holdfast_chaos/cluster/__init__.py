@@ -6,6 +6,7 @@
     socket_owners.py   finds the process at the other end of a loopback connection
     layout.py          ports, directories and configuration files
     node_process.py    one node as a process
+    worker_process.py  one worker as a process
     admin.py           calls of the public placement API
     holdfast_cli.py    calls of the command line
     wal_dump.py        the content of a node's WAL

@@ -10,20 +10,24 @@ no route leads out of them. No namespace has a name, so the kernel removes each 
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import itertools
 import json
 import os
 import shutil
 import socket
+import struct
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from holdfast_chaos.cluster.links import CLIENTS, Links
+
+T = TypeVar("T")
 
 ADDRESSING: Final = ("ipv4", "ipv6", "names")
 _PROGRAMS: Final = ("ip", "nft", "unshare", "nsenter", "setpriv", "mount")
@@ -33,9 +37,11 @@ _OUTSIDE: Final = "HOLDFAST_CHAOS_OUTSIDE"
 _PUBLIC, _OBSERVED = 0, 1
 _HARNESS: Final = 254
 _CHAINS: Final = ("forward", "input", "output")
+TUN: Final = "/dev/net/tun"
+_TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
 
 
-def obstacle() -> str:
+def obstacle(*, with_tunnels: bool = False) -> str:
     """Why this machine cannot make hosts; empty if it can."""
     if missing := [name for name in _PROGRAMS if not shutil.which(name)]:
         return f"hosts need {', '.join(missing)}: install iproute2, nftables and util-linux"
@@ -43,6 +49,10 @@ def obstacle() -> str:
         _run(*_UNSHARE, "nft", "add table bridge probe")
     except OSError as problem:
         return f"hosts need root, and a kernel with namespaces and nftables: {problem}"
+    if with_tunnels and not os.access(TUN, os.R_OK | os.W_OK):
+        return (
+            f"the delay between hosts needs {TUN}: load the module tun, or pass the device to the container"
+        )
     return ""
 
 
@@ -59,13 +69,18 @@ def launcher(namespace: Path | None) -> tuple[str, ...]:
 
 
 def unix_socket(namespace: Path) -> socket.socket:
-    """A socket that sees the abstract names of a network namespace. Only a short-lived thread enters that."""
+    """A socket that sees the abstract names of a network namespace."""
+    return within(namespace, lambda: socket.socket(socket.AF_UNIX))
 
-    def make() -> socket.socket:
+
+def within(namespace: Path, act: Callable[[], T]) -> T:
+    """Calls a function in a network namespace. Only a short-lived thread enters that."""
+
+    def make() -> T:
         with namespace.open("rb") as file:
             if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), 0):  # os.setns needs Python 3.12
                 raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
-        return socket.socket(socket.AF_UNIX)
+        return act()
 
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(make).result()
@@ -170,6 +185,16 @@ class HostNetwork:
         self.ips[number] = new
         with (self._folder / "hosts").open("r+") as file:  # of the same length, and never empty for a reader
             file.write(self._names())
+
+    def tunnel(self, number: int, other: int) -> int:
+        """Sends a host's packets for another host to a TUN device; returns its descriptor. Only for IPv4."""
+        namespace = self.namespace(number)
+        device = within(namespace, lambda: os.open(TUN, os.O_RDWR))
+        self._undo.callback(os.close, device)
+        fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"far0", _IFF_TUN | _IFF_NO_PI))
+        route = f"route add {self.ips[other]}/32 dev far0 src {self.ips[number]}"
+        _run(*launcher(namespace), "ip", "-batch", "-", lines=["link set far0 txqueuelen 5000 up", route])
+        return device
 
     def close(self) -> None:
         """Removes what `open` has made, also if that failed halfway."""

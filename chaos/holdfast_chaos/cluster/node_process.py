@@ -60,6 +60,8 @@ class NodeProcess:
         process: the last process; None: it was never started.
     """
 
+    role = "node"
+
     def __init__(self, spec: NodeSpec, program: tuple[str, ...], environment: Mapping[str, str]) -> None:
         """program: Python arguments that run a node, such as ("-m", "holdfast_node")."""
         self.spec = spec
@@ -83,7 +85,7 @@ class NodeProcess:
         cwd: Path | None = None,
     ) -> None:
         """Starts the process without waiting for it. flags: arguments in place of the configuration file."""
-        assert not self.is_running, f"node {self.number} is already running"
+        assert not self.is_running, f"{self.role} {self.number} is already running"
         command = [*_BOUND, sys.executable, *self._program, *(flags or ("--config", str(self.spec.config)))]
 
         def spawn() -> subprocess.Popen[bytes]:
@@ -134,7 +136,7 @@ class NodeProcess:
         try:
             return self.process.wait(timeout=within_s)
         except subprocess.TimeoutExpired:
-            raise TimeoutError(f"node {self.number} did not end within {within_s:g} s") from None
+            raise TimeoutError(f"{self.role} {self.number} did not end within {within_s:g} s") from None
 
     def pause(self) -> None:
         """Sends SIGSTOP."""
@@ -159,7 +161,9 @@ class NodeProcess:
     def is_ready(self) -> bool:
         """Asks /readyz; blocks. Raises NodeEndedError."""
         if not self.is_running:
-            raise NodeEndedError(f"node {self.number} ended with status {self.status}:\n{self.log_tail()}")
+            raise NodeEndedError(
+                f"{self.role} {self.number} ended with status {self.status}:\n{self.log_tail()}"
+            )
         try:
             return self.ask("/readyz", within_s=2.0)[0] == HTTPStatus.OK
         except OSError:
@@ -180,7 +184,7 @@ class NodeProcess:
 
     async def ready(self, within_s: float = START_WITHIN_S) -> None:
         """Waits until the node is ready."""
-        await eventually(self.is_ready, f"node {self.number} is ready", within_s)
+        await eventually(self.is_ready, f"{self.role} {self.number} is ready", within_s)
 
     def log_tail(self) -> str:
         """The end of the node's output."""

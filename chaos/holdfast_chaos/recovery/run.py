@@ -25,7 +25,8 @@ from holdfast_chaos.cluster.holdfast_cli import run_cli
 from holdfast_chaos.cluster.links import CLIENTS, between
 from holdfast_chaos.cluster.node_process import NodeProcess, eventually
 from holdfast_chaos.recovery.judge import Observed, result
-from holdfast_chaos.recovery.users import SLOTS, Users, is_wanted, now_ms
+from holdfast_chaos.recovery.users import SLOTS, Users
+from holdfast_chaos.workloads.tasks import is_wanted, now_ms
 
 RUN_S_MAX: Final = 240.0
 WRITES: Final = 60

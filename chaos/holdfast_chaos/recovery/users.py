@@ -10,7 +10,6 @@ import asyncio
 import itertools
 import logging
 import random
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -29,6 +28,7 @@ from holdfast.v1.types_pb2 import LEVEL_SESSION
 
 from holdfast_chaos.cluster.admin import CHANNEL_OPTIONS
 from holdfast_chaos.recovery.judge import Miss, Observed, Token, Write, findings
+from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
 
 SLOTS: Final = [f"{number:02}" for number in range(32)]
 DEVICES: Final = [f"{slot}-device" for slot in SLOTS[2::4]]
@@ -42,17 +42,6 @@ _IS_SESSION_READER: Final = ContextVar("is_session_reader", default=False)
 """All clients share one logger. The tasks of a client inherit this from the task that calls it."""
 
 Step = Callable[[], Awaitable[object]]
-
-
-def now_ms() -> float:
-    """The clock of all observations."""
-    return 1000 * time.time()
-
-
-def is_wanted() -> bool:
-    """False once the task was cancelled. A call of grpc.aio that ends just then hides the cancellation."""
-    task = asyncio.current_task()
-    return task is None or not task.cancelling()
 
 
 class Users:
@@ -96,7 +85,7 @@ class Users:
             try:
                 yield
             finally:
-                await _cancel([*self._load, *tasks])
+                await cancel([*self._load, *tasks])
 
     def _steps(self) -> list[tuple[Step, float]]:
         """What is repeated, and the mean pause in seconds."""
@@ -262,7 +251,7 @@ class Users:
     async def settle(self) -> None:
         """Ends the load, and notes what the cluster and each client have. Watches and holders get time."""
         seen = self._seen
-        await _cancel(self._load)
+        await cancel(self._load)
         await asyncio.sleep(BOUND_MS / 1000)
         self._client.timeout_s = self._near.timeout_s = self._session.timeout_s = PATIENT_S
         end_ms = now_ms() + 1000 * SETTLE_S
@@ -318,12 +307,3 @@ async def _until_answered(step: Step) -> None:
             return
         await asyncio.sleep(0.1)
     raise asyncio.CancelledError
-
-
-async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
-    """Raises what a task has failed with."""
-    for task in tasks:
-        task.cancel()
-    for ended in await asyncio.gather(*tasks, return_exceptions=True):
-        if isinstance(ended, Exception):
-            raise ended

@@ -7,4 +7,5 @@ client_pool.py      all clients of a run, their rate, and the final reads
 watchers.py         watches, and the changes that they are compared with
 label_operator.py   sets and reads labels of a node
 replica_monitor.py  the state of replicas: leaders, digests, log entries
+tasks.py            the clock and the tasks of runs that keep no record
 """

@@ -1,0 +1,160 @@
+"""Two regions on this machine: each is a host (`host_network.py`) with a cluster, a CA and a worker.
+
+Packets between the two hosts pass through `relay.py`. The harness reaches both over the bridge, at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import holdfast
+from holdfast_cli.certs.authority import Authority
+
+from holdfast_chaos.cluster.cluster import Cluster
+from holdfast_chaos.cluster.host_cluster import HTTP_PORT, PORT, VALID_FOR
+from holdfast_chaos.cluster.host_network import HostNetwork, within
+from holdfast_chaos.cluster.layout import NodeSpec
+from holdfast_chaos.cluster.links import CLIENTS, between
+from holdfast_chaos.cluster.worker_process import WorkerProcess
+
+HOSTS: Final = (1, 2)
+
+
+class Distance:
+    """The network between the regions."""
+
+    def __init__(self, network: HostNetwork, delay_s: float) -> None:
+        self.network = network
+        self._delay_s = delay_s
+        self._devices = network.tunnel(*HOSTS), network.tunnel(*reversed(HOSTS))
+        self._relay: subprocess.Popen[bytes] | None = None
+
+    def connect(self) -> None:
+        """Lets all packets pass."""
+        command = [
+            sys.executable,
+            "-m",
+            "holdfast_chaos.regions.relay",
+            *map(str, (self._delay_s, *self._devices)),
+        ]
+        self._relay = subprocess.Popen(
+            command, stdin=subprocess.PIPE, pass_fds=self._devices, start_new_session=True
+        )
+        self.network.links.heal()
+
+    def cut_off(self, host: int) -> None:
+        """From now on a host is silent, and the packets under way are lost."""
+        self.close()
+        self.network.links.cut(between([host], [CLIENTS]))
+
+    def round_trip_ms(self) -> float:
+        """The shortest of a few TCP handshakes from the second region to the first. Blocks."""
+
+        def handshake() -> float:
+            began = time.monotonic()
+            with socket.create_connection((self.network.public(HOSTS[0]), HTTP_PORT), timeout=30):
+                return 1000 * (time.monotonic() - began)
+
+        return min(within(self.network.namespace(HOSTS[1]), handshake) for _ in range(3))
+
+    def close(self) -> None:
+        """Ends the relay."""
+        if self._relay is not None:
+            with self._relay:
+                self._relay.kill()
+            self._relay = None
+
+
+@contextmanager
+def distance(folder: Path, delay_s: float) -> Iterator[Distance]:
+    """Makes both hosts, and connects them with this delay in each direction."""
+    network = HostNetwork(folder / "etc", HOSTS, "ipv4")
+    try:
+        network.open()
+        made = Distance(network, delay_s)
+        try:
+            made.connect()
+            yield made
+        finally:
+            made.close()
+    finally:
+        network.close()
+
+
+class Region(Cluster):
+    """A cluster whose nodes share a host and differ in their ports. tls: the files of its administrator."""
+
+    def __init__(self, name: str, folder: Path, network: HostNetwork, host: int, nodes: int) -> None:
+        self.name, self.host = name, host
+        self.namespace = network.namespace(host)
+        self._ip = network.public(host)
+        super().__init__(folder / name, nodes=nodes, environment={"HOLDFAST_CLUSTER_ID": name})
+        self.proxies.clear()
+        self._workers: list[WorkerProcess] = []
+        authority = Authority(self.home / "certs")
+        authority.create(VALID_FOR)
+        for number, node in self.nodes.items():
+            file = authority.issue(f"node-{number}", f"holdfast-node-{number}", (self._ip,), VALID_FOR)
+            node.namespace, node.tls = self.namespace, ssl.create_default_context(cafile=authority.bundle)
+            node.environment |= {
+                "HOLDFAST_TLS_CA_FILE": str(authority.bundle),
+                "HOLDFAST_TLS_CERT_FILE": str(file),
+                "HOLDFAST_TLS_KEY_FILE": str(file.with_suffix(".key")),
+            }
+        file = authority.issue("admin", "admin", (), VALID_FOR)
+        self.tls = {"ca": str(authority.bundle), "cert": str(file), "key": str(file.with_suffix(".key"))}
+
+    def _node_specs(self, count: int) -> tuple[NodeSpec, ...]:
+        return tuple(
+            NodeSpec(n + 1, self.home / f"node-{n + 1}", PORT + n, PORT + n, HTTP_PORT + n, *[self._ip] * 3)
+            for n in range(count)
+        )
+
+    @property
+    def access(self) -> dict[str, str]:
+        """How to reach it, in the words of a context and of a worker's destination."""
+        return {"endpoints": self.endpoints, **{f"tls_{name}": file for name, file in self.tls.items()}}
+
+    def add_worker(self, other: Region) -> None:
+        """Gives it a worker that may read from the other region."""
+        own = {f"HOLDFAST_{name.upper()}": value for name, value in self.access.items()}
+        worker = WorkerProcess(1, self.home, {other.name: other.access}, own, host=self._ip)
+        worker.namespace = self.namespace
+        self._workers.append(worker)
+
+    async def start(self, *, init: bool = False) -> None:
+        """Starts the nodes, and then the worker."""
+        await super().start(init=init)
+        for worker in self._workers:
+            worker.start()
+        await asyncio.gather(*(worker.ready() for worker in self._workers))
+
+    async def connect(self, namespace: str) -> holdfast.Client:
+        """A client for the caller to close."""
+        return await holdfast.connect(
+            self.endpoints, namespace=namespace, tls=holdfast.Tls(**self.tls), timeout_s=30
+        )
+
+    def halt(self) -> None:
+        """Stops all processes at the same moment. A kill would wait for each."""
+        for process in (*self.nodes.values(), *self._workers):
+            process.pause()
+
+    def kill(self) -> None:
+        """Ends all processes."""
+        for process in (*self.nodes.values(), *self._workers):
+            process.kill()
+
+    async def close(self) -> None:
+        """Ends all processes and closes all connections."""
+        self.kill()
+        await super().close()

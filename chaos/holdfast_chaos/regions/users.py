@@ -1,0 +1,172 @@
+"""The users of two regions: writers, devices with their operators, and a reader of the mirror.
+
+They note what they see; `judge.py` decides. The harness reaches both regions without delay, as a user in
+each would, and has one clock for both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import holdfast
+from holdfast import HoldfastError, RefusedError
+
+from holdfast_chaos.history.key_writes import Write
+from holdfast_chaos.regions.judge import MEASURED, Arrival, Observed
+from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
+
+DEVICES: Final = 40
+DEVICE_PAUSE_S: Final = 1.0
+VALUE_BYTES: Final = 100
+TICK_S: Final = 0.005
+IN_FLIGHT_MAX: Final = 4000
+REWRITTEN_KEYS: Final = 5000
+"""Half of the writes change or delete one of so many recent keys. The others make new keys."""
+
+
+@dataclass
+class _Device:
+    """asked: the client of the region from which it has its point."""
+
+    name: str
+    point: str = ""
+    settings: dict[str, Any] = field(default_factory=dict)
+    asked: holdfast.Client | None = None
+
+
+class Users:
+    """newest_arrived_ms: the start of the latest first write of a key that the reader has seen."""
+
+    def __init__(self, seen: Observed, rng: random.Random, rate: float) -> None:
+        self._seen, self._rng, self._rate = seen, rng, rate
+        self._numbers = itertools.count(1)
+        self._devices = [_Device(f"sensor-{number}") for number in range(DEVICES)]
+        self._idle_keys: deque[str] = deque(maxlen=REWRITTEN_KEYS)
+        self._tasks: list[asyncio.Task[None]] = []
+        self._calls: set[asyncio.Task[None]] = set()
+        self._is_stopping = False
+        self._writes = seen.writes
+        self.newest_arrived_ms = 0.0
+
+    def start(self, client: holdfast.Client, writes: dict[str, list[Write]]) -> None:
+        """Lets all writers and devices use a region. writes: gets theirs."""
+        self._is_stopping, self._writes = False, writes
+        work = [self._write_steadily(client), *(self._live(client, device) for device in self._devices)]
+        self._tasks = [asyncio.create_task(each) for each in work]
+
+    async def finish(self) -> None:
+        """Lets them complete their calls, and stop."""
+        self._is_stopping = True
+        await asyncio.gather(*self._tasks)
+        await asyncio.gather(*self._calls)
+
+    async def abandon(self) -> None:
+        """Stops them at once. The outcomes of their calls stay unknown."""
+        await cancel([*self._tasks, *self._calls])
+
+    async def _noted(self, key: str, value: str | None, call: Any) -> bool:
+        """Makes a write. False: its outcome is unknown."""
+        writes = self._writes[key]
+        writes.append(Write(value, now_ms()))
+        try:
+            await call
+        except RefusedError:
+            writes.pop()
+            self._seen.counts["refused"] += 1
+        except HoldfastError:
+            return False
+        else:
+            writes[-1] = writes[-1]._replace(acked_ms=now_ms())
+        return True
+
+    # ---- keys ----
+
+    async def _write_steadily(self, client: holdfast.Client) -> None:
+        began_ms, sent = now_ms(), 0
+        while not self._is_stopping:
+            due = int((now_ms() - began_ms) * self._rate / 1000)
+            for _ in range(min(due - sent, IN_FLIGHT_MAX - len(self._calls))):
+                call = asyncio.create_task(self._write(client))
+                self._calls.add(call)
+                call.add_done_callback(self._calls.discard)
+            sent = due
+            await asyncio.sleep(TICK_S)
+
+    async def _write(self, client: holdfast.Client) -> None:
+        number, kind = next(self._numbers), self._rng.random()
+        is_new = kind < 0.5 or len(self._idle_keys) < self._rate  # so that few writes are coalesced
+        key = f"{MEASURED}{self._rng.randrange(100):02}/{number}" if is_new else self._idle_keys.popleft()
+        if not is_new and kind > 0.9:
+            await self._noted(key, None, client.delete(key))
+        elif await self._noted(key, str(number), client.put(key, str(number).ljust(VALUE_BYTES))):
+            self._idle_keys.append(key)
+
+    async def read_mirror(self, client: holdfast.Client) -> None:
+        """Notes when each change arrives, until it is cancelled."""
+        async with client.watch(prefix=MEASURED, or_snapshot=True) as watch:
+            async for event in watch:
+                if isinstance(event, holdfast.Event):
+                    value = None if event.value is None else event.value.decode().rstrip()
+                    self._seen.arrivals[key := event.key.decode()].append(Arrival(value, now_ms()))
+                    if writes := self._writes.get(key):
+                        self.newest_arrived_ms = max(self.newest_arrived_ms, writes[0].began_ms)
+
+    # ---- devices ----
+
+    async def _live(self, client: holdfast.Client, device: _Device) -> None:
+        """An operator sets one field and deletes another. The device is often offline, and misses several."""
+        while is_wanted() and not self._is_stopping:
+            number = next(self._numbers)
+            kept, dropped = self._rng.sample("abcdefgh", 2)
+            update = client.devices.update(device.name, {"version": number, kept: number, dropped: None})
+            if not await self._noted(device.name, str(number), update):
+                return
+            if self._rng.random() < 0.6:
+                with suppress(HoldfastError):
+                    await self._sync(client, device)
+            await asyncio.sleep(self._rng.uniform(0.5, 1.5) * DEVICE_PAUSE_S)
+
+    async def _sync(self, client: holdfast.Client, device: _Device) -> None:
+        """Nobody changes the document between the sync and the comparison."""
+        changes = await client.devices.sync(device.name, device.point, {"online": True})
+        self._seen.counts["syncs"] += 1
+        self._seen.counts["syncs_with_a_point_of_the_other_region"] += device.asked not in (None, client)
+        device.point, device.settings, device.asked = (
+            changes.point,
+            changes.applied_to(device.settings),
+            client,
+        )
+        document = await client.devices.get(device.name)
+        if device.settings != (desired := dict(document.desired) if document else {}):
+            self._seen.wrong_devices.append(f"{device.name} has {device.settings}, not {desired}")
+
+    async def sync_all(self, client: holdfast.Client) -> None:
+        """Every device syncs once. Raises HoldfastError."""
+        await asyncio.gather(*(self._sync(client, device) for device in self._devices))
+
+    # ---- what a region holds ----
+
+    async def content(self, client: holdfast.Client) -> dict[str, str]:
+        """The keys and the devices, in the form of their writes."""
+        found = {
+            item.key.decode(): item.value.decode().rstrip() async for item in client.scan(prefix=MEASURED)
+        }
+        for name, sections in (await self.documents(client)).items():
+            if "version" in sections[0]:
+                found[name] = str(sections[0]["version"])
+        return found
+
+    async def documents(self, client: holdfast.Client) -> dict[str, tuple[dict[str, Any], dict[str, Any]]]:
+        """The desired and the reported settings of each device."""
+        found = await asyncio.gather(*(client.devices.get(device.name) for device in self._devices))
+        return {
+            device.name: (dict(document.desired), dict(document.reported))
+            for device, document in zip(self._devices, found, strict=True)
+            if document
+        }
