@@ -4,6 +4,7 @@
 #   HOLDFAST_INIT=true docker compose -f deploy/compose.yaml up --wait    first start only
 #   docker compose -f deploy/compose.yaml up --wait                       right after it, and every later start
 #   docker compose -f deploy/compose.yaml run --rm cli cluster status
+#   docker compose -f deploy/compose.yaml up --wait worker                with deploy/worker/worker.toml, if you have jobs
 #
 # Without HOLDFAST_INIT a node refuses an empty volume: one that lost its disk must not return under its old id.
 name: holdfast
@@ -76,8 +77,8 @@ services:
       - |
         [ -e certs/ca.key ] || holdfast certs ca
         for id in 1 2 3; do holdfast certs node --replace --id $$id cache-$$id 127.0.0.1; done
-        holdfast certs client --replace admin
-        for name in node-1 node-2 node-3 admin; do
+        for name in admin worker; do holdfast certs client --replace $$name; done
+        for name in node-1 node-2 node-3 admin worker; do
           install -m 0644 certs/ca.crt /tls/$$name/ca.crt
           install -m 0644 certs/$$name.crt /tls/$$name/tls.crt
           install -m 0600 -o 10001 certs/$$name.key /tls/$$name/tls.key
@@ -88,6 +89,34 @@ services:
       - tls-2:/tls/node-2
       - tls-3:/tls/node-3
       - tls-admin:/tls/admin
+      - tls-worker:/tls/worker
+
+  # Runs jobs. The folder ./worker has its destinations and their secrets, readable by user 10001: worker.example.toml.
+  worker:
+    image: holdfast
+    pull_policy: never
+    profiles: [worker]
+    restart: always
+    init: true
+    stop_grace_period: 20s
+    command: [worker, --config, /etc/holdfast-worker/worker.toml, --http, "0.0.0.0:7600", --log-format, json]
+    environment:
+      HOLDFAST_ENDPOINTS: cache-1:7400,cache-2:7400,cache-3:7400
+      HOLDFAST_TLS_CA: /tls/ca.crt
+      HOLDFAST_TLS_CERT: /tls/tls.crt
+      HOLDFAST_TLS_KEY: /tls/tls.key
+    healthcheck:
+      test:
+        - CMD-SHELL
+        - >-
+          python -c "import http.client as h; c = h.HTTPConnection('127.0.0.1:7600');
+          c.request('GET', '/readyz'); exit(c.getresponse().status != 200)"
+      interval: 5s
+      timeout: 2s
+      start_period: 20s
+    volumes:
+      - ./worker:/etc/holdfast-worker:ro
+      - tls-worker:/tls:ro
 
   # The command line. An application needs the same network and variables.
   cli:
@@ -112,3 +141,4 @@ volumes:
   tls-2:
   tls-3:
   tls-admin:
+  tls-worker:

@@ -254,3 +254,52 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot write its audit log"
           action: "/readyz names the cause. Do not restart the node: records wait in its memory."
+  # Workers are the scrape job `holdfast-worker`. What to do: docs/operations/workers.md.
+  - name: holdfast-jobs
+    rules:
+      - alert: HoldfastJobUnheld
+        # From the nodes, so that it fires also if there is no worker at all.
+        expr: max by (cluster, namespace, name) (holdfast_job_unheld{phase="waiting"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No worker holds job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }}"
+          action: "holdfast job list says why. Start a worker that has the job's destination, before its queue is full."
+      - alert: HoldfastJobStopped
+        expr: max by (cluster, namespace, name) (holdfast_job_unheld{phase="stopped"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} waits for an operator"
+          action: "holdfast job show names the cause, and the command that helps."
+      - alert: HoldfastJobFailing
+        # The second half finds a job that works for a moment between its failures.
+        expr: >-
+          min by (cluster, namespace, name) (holdfast_job_running) == 0
+          or sum by (cluster, namespace, name) (increase(holdfast_job_failures_total[2m])) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} keeps failing"
+          action: "holdfast job show names the cause. The job goes on by itself once that is gone."
+      - alert: HoldfastJobLagging
+        expr: max by (cluster, namespace, name) (holdfast_job_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than a minute behind"
+          action: "Its destination or its worker is slower than the writers: compare their load."
+      - alert: HoldfastWorkerDown
+        expr: up{job="holdfast-worker"} == 0 or holdfast_worker_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot take jobs"
+          action: "Start it, or read the cause in its /readyz."
+      - alert: HoldfastWorkerConfigInvalid
+        expr: holdfast_worker_config_valid == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot use its changed configuration"
+          action: "Its log names the cause. Correct the files before a restart: the worker would not start."

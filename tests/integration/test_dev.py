@@ -117,3 +117,19 @@ def test_a_secure_cluster_prints_its_token_once(tmp_path, monkeypatch):
         assert "needs an API token" in cluster.run("put", "k", "v").stderr
         monkeypatch.setenv("HOLDFAST_TOKEN", first.facts["token"])
         assert cluster.json("put", "k", "v")["revision"] == 1
+
+
+@pytest.mark.parametrize("flags", [(), ("--secure",)], ids=["plain", "secure"])
+def test_one_command_connects_a_table(flags, tmp_path, monkeypatch):
+    """`dev` takes a URL as a destination, and starts a worker only then. It stops before the nodes."""
+    data, database = tmp_path / ("long" * 20), tmp_path / "shop.db"
+    with dev(data, free_base_port(), "--nodes", "1", *flags) as cluster:
+        if flags:
+            monkeypatch.setenv("HOLDFAST_TLS_CA", cluster.facts["tls_ca"])
+            monkeypatch.setenv("HOLDFAST_TOKEN", cluster.facts["token"])
+        assert not (data / "worker.log").exists()
+        words = ("orders", "--to", f"sqlite:///{database}", "--table", "orders", "--create-table")
+        job = cluster.json("write-behind", "create", *words)
+        assert (job["phase"], job["destination"]) == ("running", "shop-db")
+        assert "killing" not in cluster.stop()
+    assert "worker.stopping" in (data / "worker.log").read_text()

@@ -20,8 +20,11 @@ from threading import Thread
 
 import pytest
 import yaml
+from holdfast_cli.app import root
 from holdfast_node.config import first_map, from_mapping, load
 from holdfast_node.monitoring.metrics import METRICS
+from holdfast_worker.config import Config
+from holdfast_worker.monitoring import JOB_FIGURES
 
 from tests.certificates import Certificates
 from tests.repo.sources import PACKAGES, ROOT
@@ -60,6 +63,21 @@ def test_the_compose_file_runs_the_example_cluster(node):
     assert "network_mode" not in service
     assert mounts[str(config.data_dir.parent)] == f"node-{node}"
     assert f"{mounts[str(Path(config.tls.key_file).parent)]}:/tls/node-{node}" in services["certs"]["volumes"]
+
+
+def test_workers_are_started_with_options_that_exist(tmp_path):
+    """By systemd, compose and Kubernetes. The example of their file is accepted."""
+    unit = re.search(r"ExecStart=\S+ (.*)", (DEPLOY / "holdfast-worker.service").read_text())[1].split()
+    service = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]["worker"]
+    pod = yaml.safe_load((DEPLOY / "kubernetes/worker.yaml").read_text())["spec"]["template"]["spec"]
+    for verb, *words in (unit, service["command"], pod["containers"][0]["args"]):
+        assert root.get_command(None, verb).make_context(verb, words).params["http"][1] == 7600
+
+    (tmp_path / "secrets").mkdir()
+    (tmp_path / "secrets/shop.password").write_text("secret")
+    assert list(Config(shutil.copy(DEPLOY / "worker.example.toml", tmp_path / "worker.toml")).bindings) == [
+        "default"
+    ]
 
 
 def test_the_guide_configures_a_joining_node():
@@ -117,7 +135,7 @@ def test_the_container_file_copies_existing_paths():
 
 def test_alerts_use_existing_metrics():
     """Renaming a metric must not disable an alert."""
-    known = set()
+    known = {"holdfast_worker_ready", "holdfast_worker_config_valid", *(each.name for each in JOB_FIGURES)}
     for metric in METRICS:
         if metric.kind == "histogram":
             known.update(metric.name + suffix for suffix in HISTOGRAM_SERIES)
@@ -173,13 +191,15 @@ def test_systemd_never_gives_a_node_up():
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
-@pytest.mark.parametrize("name", ["holdfast.service", "backup/holdfast-backup.service"])
+@pytest.mark.parametrize(
+    "name", ["holdfast.service", "holdfast-worker.service", "backup/holdfast-backup.service"]
+)
 def test_the_unit_file_is_accepted_by_systemd(name, tmp_path):
     """systemd-analyze reports no problem if the program exists."""
     program = tmp_path / "holdfast"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
-    unit = tmp_path / "holdfast.service"
+    unit = tmp_path / Path(name).name
     text = (DEPLOY / name).read_text().replace("/opt/holdfast/bin/holdfast", str(program))
     # Users and documentation depend on the host.
     unit.write_text(re.sub(r"(?m)^(User|Group|Documentation)=.*\n", "", text))

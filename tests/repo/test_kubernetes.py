@@ -34,7 +34,8 @@ OLDEST, NEWEST = "1.31", "1.37"
 @pytest.mark.parametrize("version", [OLDEST, NEWEST])
 def test_the_manifests_fit_the_schemas(version):
     """Of the oldest supported Kubernetes and of a recent one."""
-    for found in (*OBJECTS, yaml.safe_load((ROOT / "deploy/backup/cronjob.yaml").read_text())):
+    optional = (ROOT / "deploy/backup/cronjob.yaml", FOLDER / "worker.yaml")
+    for found in (*OBJECTS, *(yaml.safe_load(file.read_text()) for file in optional)):
         assert kubernetes_validate.validate(found, version, strict=True) == version
 
 

@@ -160,7 +160,7 @@ class Holder:
 
     async def _work(self) -> None:
         pause_s = PAUSE_FIRST_S
-        while True:
+        while not self._leaving.is_set():
             try:
                 await self._attempt()
                 failure = None
@@ -186,7 +186,8 @@ class Holder:
         # Its own connections, so that its pages hold up neither leases nor other jobs.
         async with self._connect(namespace=self.job.namespace, name=f"job {self.job.path}") as client:
             self._run = Run(self.job, client, self.destination, state, self._save)
-            await kind.work(self._run)
+            if not self._leaving.is_set():
+                await kind.work(self._run)
 
     def _end_run(self) -> bool:
         """Returns whether the call has reported."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -71,12 +71,8 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
     namespace, _, name = path.partition("/")
     try:
         job = msgspec.json.decode(definition, type=Job)
-        # Rights are checked on the key, so a definition must not name another namespace.
-        flaw = "" if (job.namespace, job.name) == (namespace, name) else f"it calls itself {job.path[:140]!r}"
-        flaw = flaw or (
-            "" if "id" in msgspec.json.decode(definition, type=dict[str, msgspec.Raw]) else "it has no id"
-        )
-    except (ValueError, RecursionError) as problem:
+        flaw = _flaw(job, path, msgspec.json.decode(definition, type=dict[str, msgspec.Raw]))
+    except (msgspec.DecodeError, ValueError, RecursionError) as problem:
         flaw = str(problem)
     if flaw:
         job = Job(namespace=namespace, name=name, kind="", id="", created_ms=0)
@@ -84,11 +80,19 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
     return Entry(job, revision, decoded(status, Status), holder, flaw)
 
 
+def _flaw(job: Job, path: str, fields: Container[str]) -> str:
+    if job.path != path:  # rights are checked on the key
+        return f"it calls itself {job.path[:140]!r}"
+    if not (NAMESPACE.match(job.namespace) and NAMESPACE.match(job.name)):
+        return "its name is not valid"
+    return "" if "id" in fields else "it has no id"
+
+
 def decoded(value: bytes | None, form: type[Record]) -> Record | None:
     """None if there is no value, or it has another form."""
     try:
         return None if value is None else msgspec.json.decode(value, type=form)
-    except (ValueError, RecursionError):
+    except (msgspec.DecodeError, ValueError, RecursionError):
         return None
 
 

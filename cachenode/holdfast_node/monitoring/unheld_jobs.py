@@ -37,5 +37,5 @@ def unheld_jobs(keys: Buckets) -> Iterator[tuple[str, str, str]]:
 def _fields(record: bytes) -> _Fields:
     try:
         return msgspec.json.decode(memoryview(record)[HEADER_BYTES:], type=_Fields)
-    except (ValueError, RecursionError):
+    except (msgspec.DecodeError, ValueError, RecursionError):
         return _Fields()

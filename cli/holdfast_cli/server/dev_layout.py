@@ -5,7 +5,7 @@
     node-1/config.toml      written from the shape at every start
     node-1/data/            the node's data directory
     node-1/log              the node's output
-    worker.toml, .log       see dev_worker.py
+    worker.*                see dev_worker.py
 
 Invariant: the shape is fixed at the first start, except for the base port. A later start that asks for
 another shape is refused.

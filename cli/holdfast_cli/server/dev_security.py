@@ -1,18 +1,21 @@
-"""`holdfast dev --secure`: makes the certificates, and turns rights on."""
+"""`holdfast dev --secure`: makes the certificates, turns rights on, and gives the worker a token."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from datetime import timedelta
 from pathlib import Path
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import ConditionFailedError, UnauthenticatedError
 
 from holdfast_cli.certs.authority import Authority
 from holdfast_cli.certs.command import NODE_NAME
 from holdfast_cli.placement.access import AccessClient
-from holdfast_cli.server.dev_layout import HOST, Shape, certs_home
+from holdfast_cli.placement.client import PlacementClient
+from holdfast_cli.server.dev_layout import HOST, Shape, certs_home, node_home
 
 VALID_FOR = timedelta(days=3650)
 TIMEOUT_S = 15.0
@@ -25,8 +28,6 @@ def make_certificates(folder: Path) -> None:
     if not (authority.folder / "node.crt").exists():
         authority.create(VALID_FOR)
         authority.issue("node", NODE_NAME, (HOST, "localhost"), VALID_FOR)
-    if not (authority.folder / "worker.crt").exists():
-        authority.issue("worker", "admin", (), VALID_FOR)
 
 
 async def enable_rights(folder: Path, shape: Shape) -> str | None:
@@ -42,3 +43,20 @@ async def enable_rights(folder: Path, shape: Shape) -> str | None:
                 if not (attempts := attempts - 1):
                     raise
             await asyncio.sleep(0.2)
+
+
+async def token_for_worker(folder: Path) -> str | None:
+    """A new one of the administrator, by the socket of node 1. None: there has never been a job."""
+    data = os.open(node_home(folder, 1) / "data", os.O_PATH)
+    socket = f"unix:/proc/self/fd/{data}/admin.sock"  # its real path may be too long for a socket
+    try:
+        async with PlacementClient(socket, TIMEOUT_S) as placement:
+            if all(
+                each.name != JOBS_NAMESPACE for each in (await placement.ask("ListNamespaces")).namespaces
+            ):
+                return None
+        async with AccessClient(socket, TIMEOUT_S) as client:
+            fields = {"user": "admin", "description": "the worker of holdfast dev"}
+            return str((await client.ask("CreateToken", fields, writes=True))["secret"])
+    finally:
+        os.close(data)

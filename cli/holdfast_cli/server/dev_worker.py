@@ -2,6 +2,7 @@
 
     worker.toml     its destinations; kept from one start to the next
     worker.log      its output
+    worker.token    with --secure: its API token
 
 A command finds the directory of the dev cluster on a port by asking the supervisor, over an abstract socket.
 That leaves no file behind, and the kernel tells whose process answers.
@@ -24,17 +25,19 @@ from typing import Final
 import holdfast
 import tomlkit
 from holdfast._shared.network.settings import Tls
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, UnauthenticatedError
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Database
 from holdfast_worker.store import Jobs
 
 from holdfast_cli import safe_files
 from holdfast_cli.commands import CommandError
+from holdfast_cli.server import dev_security
 from holdfast_cli.server.dev_layout import HOST, Shape, certs_home
 
 CONFIG_FILE: Final = "worker.toml"
 LOG_FILE: Final = "worker.log"
+TOKEN_FILE: Final = "worker.token"  # noqa: S105 - the name of a file
 POLL_S: Final = 0.5
 _HEADER: Final = "# The destinations of jobs. Changes take effect at once. See docs/operations/workers.md\n"
 
@@ -105,30 +108,37 @@ def write_config(folder: Path) -> None:
             safe_files.replace_file(folder / CONFIG_FILE, _HEADER.encode())
 
 
-def _tls(folder: Path, shape: Shape) -> Tls | bool:
-    home = certs_home(folder)
-    return shape.secure and Tls(home / "ca.crt", home / "worker.crt", home / "worker.key")
-
-
 def arguments(folder: Path, shape: Shape) -> list[str]:
     """Of the command line that starts the worker."""
     words = ["worker", "--config", str(folder / CONFIG_FILE)]
     words += ["--endpoints", ",".join(map(shape.address, shape.node_ids()))]
-    if isinstance(tls := _tls(folder, shape), Tls):
-        words += ["--tls-ca", str(tls.ca), "--tls-cert", str(tls.cert), "--tls-key", str(tls.key)]
+    if shape.secure:
+        words += ["--tls-ca", str(certs_home(folder) / "ca.crt"), "--token-file", str(folder / TOKEN_FILE)]
     return words
 
 
 async def until_a_job_exists(folder: Path, shape: Shape) -> None:
     """Returns then. Most dev clusters never have one, and do without a worker's memory."""
-    endpoints = list(map(shape.address, shape.node_ids()))
+    token_file = folder / TOKEN_FILE
     while True:
-        with contextlib.suppress(HoldfastError):
-            async with holdfast.connect(
-                endpoints, tls=_tls(folder, shape), api_token="", name="dev"
-            ) as client:
-                jobs = Jobs(client)
-                while not (await jobs.exist() and await jobs.entries_of(None)):  # noqa: ASYNC110 - see worker.py
-                    await asyncio.sleep(POLL_S)
-                return
+        with contextlib.suppress(HoldfastError, CommandError, OSError):  # as while nodes restart
+            if shape.secure and not token_file.exists():
+                if token := await dev_security.token_for_worker(folder):
+                    safe_files.replace_file(token_file, token.encode())
+            else:
+                try:
+                    return await _poll(folder, shape)
+                except UnauthenticatedError:  # it was revoked
+                    token_file.unlink()
         await asyncio.sleep(POLL_S)
+
+
+async def _poll(folder: Path, shape: Shape) -> None:
+    tls = shape.secure and Tls(certs_home(folder) / "ca.crt")
+    token = folder / TOKEN_FILE if shape.secure else ""
+    async with holdfast.connect(
+        map(shape.address, shape.node_ids()), tls=tls, api_token=token, name="dev"
+    ) as client:
+        jobs = Jobs(client)
+        while not (await jobs.exist() and await jobs.entries_of(None)):  # noqa: ASYNC110 - as a worker polls
+            await asyncio.sleep(POLL_S)

@@ -374,3 +374,11 @@ async def test_watches_that_open_at_once_keep_the_limit(case):
 
     assert 30 <= sum(await asyncio.gather(*(opens(n % nodes) for n in range(200)))) < 30 + nodes
     assert cluster.nodes[0].of("a").watches.refusal(resumes_in_shards=1) is None
+
+
+def test_the_leases_of_jobs_slow_no_other_namespace():
+    """A namespace beside them passes no queue, while they take turns with it."""
+    tenants = Tenants(lambda: 0.0, lambda _: True)
+    busy, jobs = tenants.of("busy"), tenants.of("holdfast.jobs")
+
+    assert (busy.queue.is_needed, tenants.is_shared, jobs.queue.is_needed) == (False, False, True)

@@ -1,0 +1,50 @@
+# Cases for the alerts on jobs and workers, in the form of alerts.yaml.
+rule_files: [../../deploy/prometheus-rules.yaml]
+evaluation_interval: 1m
+
+tests:
+  - name: jobs that work, are paused, change their worker or fail once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast-worker", cluster="blue", instance="w1"}', values: "1x8 0 1"}
+      - {series: 'holdfast_worker_ready{cluster="blue", instance="w1"}', values: "1x10"}
+      - {series: 'holdfast_worker_config_valid{cluster="blue", instance="w1"}', values: "1x10"}
+      - {series: 'holdfast_job_unheld{cluster="blue", instance="n1", namespace="shop", name="a", phase="paused"}', values: "1x10"}
+      - {series: 'holdfast_job_unheld{cluster="blue", instance="n1", namespace="shop", name="b", phase="waiting"}', values: "_x9 1 1"}
+      - {series: 'holdfast_job_running{cluster="blue", instance="w1", namespace="shop", name="c"}', values: "1x8 0 0"}
+      - {series: 'holdfast_job_failures_total{cluster="blue", instance="w1", namespace="shop", name="c"}', values: "0+1x10"}
+      - {series: 'holdfast_job_lag_seconds{cluster="blue", instance="w1", namespace="shop", name="c"}', values: "59x10"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+  - name: no worker at all, while the leader of the jobs' shard changes
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_job_unheld{cluster="blue", instance="n1", namespace="shop", name="a", phase="waiting"}', values: "1 1 stale"}
+      - {series: 'holdfast_job_unheld{cluster="blue", instance="n2", namespace="shop", name="a", phase="waiting"}', values: "_ _ 1 1"}
+      - {series: 'holdfast_job_unheld{cluster="blue", instance="n2", namespace="shop", name="b", phase="stopped"}', values: "_ _ 1 1"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastJobUnheld", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="a"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastJobStopped", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="b"}', value: 1}
+  - name: workers and jobs in trouble
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast-worker", cluster="blue", instance="w1"}', values: "0x10"}
+      - {series: 'holdfast_worker_ready{job="holdfast-worker", cluster="blue", instance="w2"}', values: "0x10"}
+      - {series: 'holdfast_worker_config_valid{cluster="blue", instance="w3"}', values: "0x10"}
+      - {series: 'holdfast_job_running{cluster="blue", instance="w3", namespace="shop", name="down"}', values: "0x10"}
+      - {series: 'holdfast_job_running{cluster="blue", instance="w3", namespace="shop", name="flapping"}', values: "1x10"}
+      - {series: 'holdfast_job_failures_total{cluster="blue", instance="w3", namespace="shop", name="flapping"}', values: "0+20x10"}
+      - {series: 'holdfast_job_lag_seconds{cluster="blue", instance="w3", namespace="shop", name="slow"}', values: "61x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastWorkerDown", alertstate="firing", severity="warning", job="holdfast-worker", cluster="blue", instance="w1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastWorkerDown", alertstate="firing", severity="warning", job="holdfast-worker", cluster="blue", instance="w2"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastWorkerConfigInvalid", alertstate="firing", severity="warning", cluster="blue", instance="w3"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastJobFailing", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="down"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastJobFailing", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="flapping"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastJobLagging", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="slow"}', value: 1}

@@ -1,0 +1,114 @@
+"""One job on one worker, against the fake cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import types
+
+import msgspec
+import pytest
+from holdfast.testing import FakeClient
+from holdfast_worker import holder, kinds
+from holdfast_worker.records import Job
+from holdfast_worker.run import RetryError, StoppedError
+from holdfast_worker.store import Jobs, entry_of
+
+JOB = Job(namespace="default", name="a", kind="probe")
+LEASE = "v1/leases/default/a"
+
+
+@pytest.fixture
+def hold(monkeypatch):
+    """Holds a job of the given `work` to its end, with `beside` running. Returns the job and its state."""
+    module = types.ModuleType("probe_kind")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    monkeypatch.setitem(kinds.KINDS, "probe", kinds.Kind(module.__name__))
+    monkeypatch.setattr(holder, "TICK_S", 0.001)
+    monkeypatch.setattr(holder, "PAUSE_LAST_S", 0.001)
+
+    async def run(work, beside):
+        async with FakeClient(namespace="holdfast.jobs") as client:
+            jobs, module.work = Jobs(client), work
+            await client.put("v1/jobs/default/a", msgspec.json.encode(JOB))
+            connect = lambda **_: contextlib.nullcontext(client)
+            held = holder.Holder(
+                jobs, await jobs.get("default", "a"), None, worker="w", connect=connect, hide=str
+            )
+            await asyncio.gather(held.hold(0), beside(held, jobs) if beside else asyncio.sleep(0))
+            return await jobs.get("default", "a"), await jobs.state(JOB)
+
+    return lambda work, beside=None: asyncio.run(run(work, beside))
+
+
+def test_any_failure_is_followed_by_a_call_with_the_saved_state(hold):
+    """Also a cancellation that the worker did not ask for. A task group does not hide a stop."""
+    failures = [KeyError(), asyncio.CancelledError(), RetryError("later")]
+
+    async def work(run):
+        await run.save({"calls": run.state.get("calls", 0) + 1})
+        raise failures.pop() if failures else ExceptionGroup("", [OSError(), StoppedError("ask somebody")])
+
+    entry, state = hold(work)
+
+    assert (entry.phase, entry.status.problem, entry.holder, state) == (
+        "stopped",
+        "ask somebody",
+        "",
+        {"calls": 4},
+    )
+
+
+def test_a_worker_that_has_lost_its_lease_writes_nothing(hold):
+    """Neither state nor status, and it leaves the lease of its successor."""
+
+    async def work(run):
+        await run.client.put(LEASE, '{"name": "successor"}')
+        run.report(done=1)
+        await run.save({"late": True})
+
+    entry, state = hold(work)
+
+    assert (entry.holder, state) == ("successor", {})
+    assert entry.status is None or entry.status.progress.done is None
+
+
+def test_the_lease_is_held_until_a_cancelled_job_has_ended(hold):
+    """A job that returns because it was cancelled is not done."""
+    began = asyncio.Event()
+
+    async def work(run):
+        began.set()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        for _ in range(100):
+            await asyncio.sleep(0)
+        await run.save({"has_ended": True})
+
+    async def leave(held, _):
+        await began.wait()
+        held.leave("it was paused")
+
+    entry, state = hold(work, leave)
+
+    assert (entry.phase, state) == ("waiting", {"has_ended": True})
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        ("default/a", b"\xff"),
+        ("default/a", b"[]"),
+        ("default/a", b'{"settings": {"a": ' + b"[" * 100_000),
+        ("default/a", b'{"namespace": "default", "name": "a", "kind": "probe"}'),
+        ("default/a\n", msgspec.json.encode(msgspec.structs.replace(JOB, name="a\n"))),
+    ],
+    ids=["no text", "no object", "too deep", "no id", "bad name"],
+)
+def test_a_damaged_definition_is_a_flaw_of_its_job_only(path, value):
+    """Reading it raises nothing."""
+    entry = entry_of(path, 1, value, value, value)
+
+    assert entry.flaw
+    assert entry.job.path == path
