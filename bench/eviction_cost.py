@@ -15,7 +15,7 @@ import random
 import tempfile
 import time
 import tracemalloc
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -92,9 +92,13 @@ class Loads:
 
 
 async def measure(
-    cpu: CpuMeter, seconds: float, count: int, load: Callable[[int], Awaitable[None]]
+    cpu: CpuMeter,
+    seconds: float,
+    count: int,
+    load: Callable[[int], Awaitable[None]],
+    of_nodes: Callable[[Iterable[float]], float] = max,
 ) -> tuple[float, float]:
-    """Operations a second, and the busiest node's CPU seconds for each."""
+    """Operations a second, and the CPU seconds for each: by default those of the busiest node."""
 
     async def caller() -> int:
         done = 0
@@ -106,7 +110,7 @@ async def measure(
     cpu.start()
     start = time.monotonic()
     total = sum(await asyncio.gather(*(caller() for _ in range(CALLERS[count]))))
-    return total / (time.monotonic() - start), max(cpu.seconds().values()) / total
+    return total / (time.monotonic() - start), of_nodes(cpu.seconds().values()) / total
 
 
 async def compare(sides: Sequence[Holdfast], policy: str, rounds: int, seconds: float) -> None:
