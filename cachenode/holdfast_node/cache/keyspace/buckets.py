@@ -117,6 +117,51 @@ class Buckets:
             self._join(bucket)
         return record
 
+    def set_all(self, items: Iterable[tuple[bytes, bytes]]) -> None:
+        """As `set` for each, in less time if there are no deadlines."""
+        starts, row, more_bytes, more_keys = self._starts, self._buckets, 0, 0
+        for key, record in items:
+            bucket = row[bisect_right(starts, key) - 1]
+            if bucket.shared or bucket.due or record[9:17] != NO_DEADLINE:
+                self.set(key, record)
+                continue
+            records = bucket.records
+            old = records.get(key)
+            records[key] = record
+            if old is None:
+                added = len(key) + len(record) + RECORD_OVERHEAD
+                bucket.bytes += added
+                bucket.ordered = None
+                more_bytes += added
+                more_keys += 1
+                if len(records) > BUCKET_KEYS_MAX:
+                    self._split(bucket)
+            elif added := len(record) - len(old):
+                bucket.bytes += added
+                more_bytes += added
+        self.byte_count += more_bytes
+        self.key_count += more_keys
+
+    def remove_all(self, keys: list[bytes]) -> None:
+        """As `remove` for each, a bucket at a time. The keys exist, and are in order."""
+        first = 0
+        while first < len(keys):
+            at = bisect_right(self._starts, keys[first])
+            after = bisect_left(keys, self._starts[at], first) if at < len(self._starts) else len(keys)
+            bucket, gone, first = self._buckets[at - 1], keys[first:after], after
+            records = bucket.writable()
+            size = sum(map(len, map(records.pop, gone))) + sum(map(len, gone)) + RECORD_OVERHEAD * len(gone)
+            bucket.bytes -= size
+            bucket.ordered = None
+            self.byte_count -= size
+            self.key_count -= len(gone)
+            if bucket.due:
+                self.deadlines.count -= len(bucket.due)
+                bucket.due = [mark for mark in bucket.due if key_of(mark) in records]
+                self.deadlines.count += len(bucket.due)
+            if len(records) <= _JOIN_KEYS_MAX // 2 and len(self._buckets) > 1:
+                self._join(bucket)
+
     def items(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Keys of [start, end) with their records, in order. An empty end: to the last key.
 

@@ -45,6 +45,8 @@ _GONE, _HAS_VALUE, _KIND = 0x80, 0x40, 0x0F
 # After the header of a record that is set aside: the revision of its change, whether it is from a copy, and
 # the length of the reason. Then the reason and the value follow.
 _ASIDE: Final = struct.Struct("<Q?H")
+_KIND_OF, _KEY_AND_RECORD = itemgetter(0), itemgetter(1, 3)  # of a change
+_new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
 
@@ -134,18 +136,21 @@ class ChangeQueue:
     def add(self, changes: Sequence[Change], stamp_ms: int) -> None:
         """Queues those of the changes that the consumer wants."""
         consumer = self.consumer
-        if consumer.stores:
-            changes = [change for change in changes if change[0] == PUT]
         if consumer.prefix:
             prefix, skipped = consumer.prefix, consumer.hash_bytes
             changes = [change for change in changes if change[1].startswith(prefix, skipped)]
+        has_only_puts = list(map(_KIND_OF, changes)).count(PUT) == len(changes)
+        if consumer.stores and not has_only_puts:
+            changes = [change for change in changes if change[0] == PUT]
         if not changes:
             return
-        revision, store = changes[-1][2], self.records.set
+        revision = changes[-1][2]
         self._note_arrival(stamp_ms, revision)
-        for change in changes:
-            record = change[3]
-            store(change[1], record if change[0] == PUT and record else self._record_of(change))
+        if consumer.stores or has_only_puts:
+            self.records.set_all(map(_KEY_AND_RECORD, changes))
+        else:
+            for change in changes:
+                self.records.set(change[1], self._record_of(change))
         if self.refused.key_count:
             self._replace_refused([change[1] for change in changes], revision)
         if consumer.starts_over and self.is_full:
@@ -175,6 +180,9 @@ class ChangeQueue:
 
     def _record_of(self, change: Change) -> bytes:
         kind, key, revision, record = change[:4]
+        if kind == PUT:
+            assert record is not None, "a put has a record"
+            return record
         if kind == TOUCHED:  # its record has the revision of the value, which may have been taken
             assert record is not None, "a touch has a record"
             return HEADER.pack(0, revision, HEADER.unpack_from(record)[2]) + record[HEADER_BYTES:]
@@ -198,7 +206,11 @@ class ChangeQueue:
         items, following = self._first_items(found, limit)
         changes = [_change_of(key, record, stamp_ms) for key, record in items]
         if is_copy:
-            changes = [each._replace(copied=self.records.get(each.key) is None) for each in changes]
+            queued = self.records.get_all([key for key, _ in items])
+            pairs = zip(changes, queued, strict=True)
+            changes = [
+                each if record else _new(QueuedChange, (*each[:5], True, "")) for each, record in pairs
+            ]
         middle = keys.middle(following, end) if is_copy and following else b""
         return ChangePage(tuple(changes), KeyRange(span.start, following or end), revision, is_copy, middle)
 
@@ -328,13 +340,14 @@ def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[list
     """Returns the keys that it has removed, those that are newer, and where to continue; b'': nowhere."""
     found = list(islice(records.items(*span), limits.DELETE_VISITS_MAX + 1))
     following = found.pop()[0] if len(found) > limits.DELETE_VISITS_MAX else b""
-    removed, newer = [], []
-    for key, record in found:
-        if HEADER.unpack_from(record)[1] <= revision:
-            records.remove(key)
-            removed.append(key)
-        else:
-            newer.append(key)
+    revision_of = HEADER.unpack_from
+    removed = [key for key, record in found if revision_of(record)[1] <= revision]
+    records.remove_all(removed)
+    newer = (
+        []
+        if len(removed) == len(found)
+        else [key for key, record in found if revision_of(record)[1] > revision]
+    )
     return removed, newer, following
 
 
@@ -345,7 +358,7 @@ def _change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
             first & _KIND, key, record[HEADER_BYTES:] if first & _HAS_VALUE else None, revision
         )
     ttl_ms = max(deadline_ms - stamp_ms, 1) if deadline_ms else 0
-    return QueuedChange(PUT, key, record[HEADER_BYTES:], revision, ttl_ms)
+    return _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, ttl_ms, False, ""))
 
 
 def _refused_change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:

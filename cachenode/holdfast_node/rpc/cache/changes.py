@@ -30,6 +30,11 @@ from holdfast_node.v1.frame_pb2 import Receipt
 WAIT_SHARE: Final = 0.5
 ANSWER_SHARE: Final = 0.75
 """Of a call's time: after these a Take no longer waits for changes, and no longer skips empty shards."""
+GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.05
+"""A Take that may wait, and has confirmed several changes, lets the next ones add up for this long.
+
+A page costs the nodes as much as some hundred changes. Without the pause a quick consumer takes tiny ones.
+"""
 
 
 class ChangesService:
@@ -67,6 +72,8 @@ class ChangesService:
         allowed_s = call.deadline - call.began
         wait_s = 0.0 if request.refused else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
         waits_until, answer_at = call.began + wait_s, call.began + ANSWER_SHARE * allowed_s
+        if (gather_s := min(wait_s, GATHER_S_MAX, GATHER_S_A_CHANGE * (confirmed - 1))) > 0:
+            await self._waits.gather(request, consumer.id, gather_s)
         pause_s = 0.0
         while True:
             await self._waits.for_page(request, consumer.id, waits_until, call)

@@ -19,6 +19,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import changes_pb2 as pb
 
+from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.call import Call
@@ -88,6 +89,21 @@ class QueueWaits:
                     return
             finally:
                 abandon(asks)
+
+    async def gather(self, request: pb.ChangesTakeRequest, consumer: int, timeout_s: float) -> None:
+        """Lets changes add up, unless there are enough for a page or somebody here waits for a write."""
+        span = KeyRange(getattr(request, "from"), request.until)
+        entries = self._context.routing.map.overlapping(request.namespace, span)
+        shards = [shard for shard in map(self._local, entries) if shard is not None]
+
+        def is_due(shard: Shard) -> bool:
+            queue, waiters = shard.state.queues.get(consumer), self._waiters.get(shard)
+            if queue is None or (waiters is not None and waiters.looks_after_confirm):
+                return True
+            return queue.records.key_count >= (request.limit or limits.SCAN_ITEMS_MAX)
+
+        if not any(map(is_due, shards)):
+            await self._until(shards, is_due, timeout_s)
 
     async def stored(self, request: pb.ChangesWaitRequest, place: bytes, call: Call) -> None:
         """Returns when the write is confirmed. Raises HoldfastError."""
@@ -172,6 +188,8 @@ class QueueWaits:
             looks = waiters.looks_after_confirm if after_confirm else waiters.looks
             looks[look], shard.after_entry = None, waiters.after_entry
             hung.append((shard, waiters, looks, look))
+            if after_confirm:  # a Take that gathers changes must go on now
+                waiters.after_entry()
         try:
             done, _ = await asyncio.wait([woken, *others], timeout=timeout_s, return_when="FIRST_COMPLETED")
             return bool(done)
