@@ -173,6 +173,25 @@ groups:
         annotations:
           summary: "The limit on {{ $labels.limit }} refuses operations of namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }}"
           action: "holdfast namespace show {{ $labels.namespace }}; raise the limit, or tell its owner."
+      - alert: HoldfastQueueFilling
+        expr: max by (cluster, namespace, consumer) (holdfast_queue_fullness) > 0.4
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of consumer {{ $labels.consumer }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} is over 40 % full"
+          action: "holdfast namespace show {{ $labels.namespace }}; repair the consumer, or give it a larger queue."
+      - alert: HoldfastQueueNearlyFull
+        expr: max by (cluster, namespace, consumer) (holdfast_queue_fullness) > 0.8
+        labels: {severity: critical}
+        annotations:
+          summary: "A queue of consumer {{ $labels.consumer }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} is over 80 % full: soon writes are refused, or it starts over"
+          action: "holdfast namespace show {{ $labels.namespace }}; repair the consumer, or give it a larger queue."
+      - alert: HoldfastQueueStuck
+        expr: max by (cluster, namespace, consumer) (holdfast_queue_oldest_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "A change in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has waited over 5 minutes for consumer {{ $labels.consumer }}"
+          action: "holdfast job list; start the consumer, or drop it."
       - alert: HoldfastClockOff
         expr: abs(holdfast_clock_offset_seconds) > 0.5
         for: 1m

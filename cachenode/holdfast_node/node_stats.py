@@ -26,6 +26,7 @@ from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.identity import Certificate
 from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.results import QueueFigures
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
 from holdfast_node.data_directory import DataDirectory
@@ -321,9 +322,12 @@ class NodeStats:
     def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         """Only leaders count their content, so that the sum over all nodes has each key once."""
         led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}
+        queues: dict[int, QueueFigures] = {}
         for shard in self._core.routing.local_shards():
             if shard.is_leader and not self._has_ended(shard.entry.group) and shard.entry.namespace in led:
                 led[shard.entry.namespace].append(shard.state)
+                for each in shard.queue_figures():
+                    queues[each.consumer] = each.plus(queues.get(each.consumer, QueueFigures(0)))
         for state in led.get(JOBS_NAMESPACE, ()):
             yield from (("job_unheld", labels, 1) for labels in unheld_jobs(state._space.buckets))
         for name, space in sorted(self._core.namespaces.items()):
@@ -335,6 +339,19 @@ class NodeStats:
             for limit, value in space.limits._asdict().items():
                 if value:
                     yield "namespace_limit", (name, limit), value
+            for consumer in space.consumers:
+                yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueFigures(0)))
+
+
+def _queue_samples(
+    labels: tuple[str, str], queue: QueueFigures
+) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    yield "queue_keys", labels, queue.keys
+    yield "queue_bytes", labels, queue.bytes
+    yield "queue_refused_keys", labels, queue.refused
+    yield "queue_oldest_seconds", labels, queue.oldest_ms / 1000
+    yield "queue_fullness", labels, queue.fullness
+    yield "queue_uncopied_keys", labels, queue.uncopied_keys
 
 
 def _is_catching_up(group: Group) -> bool:

@@ -203,6 +203,9 @@ def test_a_refused_change_is_set_aside_until_it_is_tried_again(cluster, consume)
     assert refusal(bad.result) == (Reason.NOT_STORED, f"consumer c has refused the key: {'é' * 100}")
     assert not seen(consumer.take())
     eventually(lambda: (consumer.figures().keys, consumer.figures().refused) == (0, 1), "a report")
+    assert command(cluster, "namespace show refusing")["consumers"][0]["backlog"]["refused"] == 1
+    sample = 'holdfast_queue_refused_keys{consumer="c",namespace="refusing"} 1.0'
+    eventually(lambda: any(sample in node.ask("/metrics")[1] for node in cluster.nodes.values()), "a leader")
     (page,) = consumer.take(refused=True)
     assert [(each.key, each.value, each.refusal) for each in page.changes] == [(b"row/bad", b"v", "é" * 100)]
     consumer.confirm([page])
@@ -250,3 +253,24 @@ def test_the_copy_of_one_large_shard_is_divided_and_has_each_key_once(cluster):
     copied = [change.key for page in pages for change in page.changes]
     assert copied != keys
     assert sorted(copied) == keys
+
+
+def test_a_restore_keeps_the_consumer_and_tells_it(cluster, consume, tmp_path):
+    """The backup warns of what it lacks, and no restore replaces a queue."""
+    command(cluster, "namespace create saved")
+    consumer = consume("saved", stores=True)
+    consumer.cache.Delete(cache_pb2.DeleteRequest(key=consumer.key("k"), delete={"removes": True}), **WAITING)
+    page = consumer.page()
+    eventually(lambda: consumer.figures().keys, "a report")
+    backup = command(cluster, f"backup create {tmp_path} -n saved")
+    restore = f"backup restore {backup['backup']} -n saved"
+
+    assert "had not stored 1 change" in backup["warnings"][0]
+    assert "has consumers" in command(cluster, restore, 3)["error"]
+    consumer.set(drop_consumer="c", discard_changes=True)
+    assert "keeps changes for c" in command(cluster, restore)["notes"][-1]
+    consumer.put("after")
+    assert list(seen(consumer.take())) == ["after"]
+    assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
+    command(cluster, f"{restore} --as beside")
+    assert not command(cluster, "namespace show beside")["consumers"]

@@ -14,9 +14,10 @@ import grpc
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 from holdfast import Reason
-from holdfast.v1 import access_pb2, backup_pb2, placement_pb2, recovery_pb2
+from holdfast.v1 import access_pb2, backup_pb2, changes_pb2, placement_pb2, recovery_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
+from holdfast.v1.changes_pb2_grpc import ChangesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from tests.integration.prefix_client import PrefixClient
@@ -204,6 +205,24 @@ def test_each_row_needs_its_own_right(cluster, caller):
             gets = pb.GetManyRequest(namespace=namespace, keys=keys)
             assert of_rows(stub.PutMany, puts, options) == [expected(caller, each, "w") for each in prefixes]
             assert of_rows(stub.GetMany, gets, options) == [expected(caller, each, "r") for each in prefixes]
+
+
+@pytest.mark.parametrize("caller", MAY)
+def test_changes(cluster, caller):
+    """Take and Confirm need `admin`, also as operations of a stream. Wait needs any right to its key."""
+    refusal = "UNAUTHENTICATED" if MAY[caller] is None else "PERMISSION_DENIED"
+    is_admin = caller in ("admin", "owner")
+    for channel, options in ways(cluster, caller):
+        stub = ChangesStub(channel)
+        take = changes_pb2.ChangesTakeRequest(consumer="c", consumer_id=1)
+        assert status(stub.Take, take, **options) == ("NOT_FOUND" if is_admin else refusal)
+        confirm = changes_pb2.ChangesConfirmRequest()
+        assert status(stub.Confirm, confirm, **options) == ("INVALID_ARGUMENT" if is_admin else refusal)
+        assert status(streamed, channel, options, "default", b"", "confirm", {"consumer": 1}) == refusal
+        for namespace, prefix in itertools.product(NAMESPACES, (OWN, NEAR)):
+            wait = changes_pb2.ChangesWaitRequest(namespace=namespace, key=prefix + b"k")
+            may = (MAY[caller] or {}).get(prefix)
+            assert status(stub.Wait, wait, **options) == ("NOT_FOUND" if may else refusal)
 
 
 def test_a_prefix_watch_ends_with_its_right(cluster):

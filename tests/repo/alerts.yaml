@@ -276,6 +276,25 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastNamespaceNearLimit", alertstate="firing", severity="warning", cluster="blue", namespace="store", limit="bytes"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastNamespaceNearLimit", alertstate="firing", severity="warning", cluster="blue", namespace="busy", limit="operations_per_s"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastNamespaceAtLimit", alertstate="firing", severity="warning", cluster="blue", namespace="busy", limit="watches"}', value: 1}
+  - name: queues that fill up on one node, one that nobody takes, and one that is well
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_queue_fullness{cluster="blue", instance="n1", namespace="shop", consumer="slow"}', values: "0.5x10"}
+      - {series: 'holdfast_queue_fullness{cluster="blue", instance="n2", namespace="shop", consumer="slow"}', values: "0x10"}
+      - {series: 'holdfast_queue_fullness{cluster="blue", instance="n1", namespace="shop", consumer="down"}', values: "0.9x10"}
+      - {series: 'holdfast_queue_fullness{cluster="blue", instance="n1", namespace="shop", consumer="well"}', values: "0.3x10"}
+      - {series: 'holdfast_queue_fullness{cluster="blue", instance="n2", namespace="shop", consumer="well"}', values: "0.3x10"}
+      - {series: 'holdfast_queue_oldest_seconds{cluster="blue", instance="n1", namespace="shop", consumer="forgotten"}', values: "400x10"}
+      - {series: 'holdfast_queue_oldest_seconds{cluster="blue", instance="n1", namespace="shop", consumer="well"}', values: "200x10"}
+      - {series: 'holdfast_queue_oldest_seconds{cluster="blue", instance="n2", namespace="shop", consumer="well"}', values: "200x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastQueueFilling", alertstate="firing", severity="warning", cluster="blue", namespace="shop", consumer="slow"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastQueueFilling", alertstate="firing", severity="warning", cluster="blue", namespace="shop", consumer="down"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastQueueNearlyFull", alertstate="firing", severity="critical", cluster="blue", namespace="shop", consumer="down"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastQueueStuck", alertstate="firing", severity="warning", cluster="blue", namespace="shop", consumer="forgotten"}', value: 1}
   - name: a recovered cluster that got no new nodes
     interval: 1m
     input_series:

@@ -122,6 +122,42 @@ METRICS: tuple[Described, ...] = (
         "A limit for the whole cluster: bytes, keys, operations_per_s, bytes_per_s, watches. Absent: none.",
     ),
     Described("holdfast_namespace_watches", "gauge", ("namespace",), "Watches that clients have open here."),
+    Described(
+        "holdfast_queue_keys",
+        "gauge",
+        ("namespace", "consumer"),
+        "Changes that wait for the consumer, in the shards that this node leads.",
+    ),
+    Described(
+        "holdfast_queue_bytes",
+        "gauge",
+        ("namespace", "consumer"),
+        "The size of its waiting and refused changes there.",
+    ),
+    Described(
+        "holdfast_queue_refused_keys",
+        "gauge",
+        ("namespace", "consumer"),
+        "Changes that it has refused there. They are set aside.",
+    ),
+    Described(
+        "holdfast_queue_oldest_seconds",
+        "gauge",
+        ("namespace", "consumer"),
+        "No change has waited longer there. It may be too high by two rounds of the consumer.",
+    ),
+    Described(
+        "holdfast_queue_fullness",
+        "gauge",
+        ("namespace", "consumer"),
+        "Of its fullest queue there. At 1, writes are refused or the consumer starts over.",
+    ),
+    Described(
+        "holdfast_queue_uncopied_keys",
+        "gauge",
+        ("namespace", "consumer"),
+        "Keys there that its first copy has not reached.",
+    ),
     Described("holdfast_shard_keys", "gauge", ("shard",), "Keys of the shard on this node."),
     Described(
         "holdfast_shard_bytes",
@@ -297,6 +333,8 @@ _LABELLED = (
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
     *("namespace_evicts", "namespace_limit", "job_unheld"),
+    *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
+    "queue_uncopied_keys",
 )
 
 

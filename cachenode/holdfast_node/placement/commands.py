@@ -205,8 +205,8 @@ def level_needed(command: Command) -> int:
             return feature_levels.LIMITS_LEVEL
         if command.namespace.home or command.namespace.mirror.role:
             return feature_levels.MIRRORS_LEVEL
-        if command.namespace.eviction_policy:
-            return feature_levels.EVICTION_LEVEL
+        if command.namespace.eviction_policy or command.namespace.consumers:
+            return max(feature_levels.EVICTION_LEVEL, feature_levels.QUEUES_LEVEL)
         return feature_levels.ACCESS_LEVEL if command.replace else 0
     if not isinstance(command, SetNamespace):
         return 0

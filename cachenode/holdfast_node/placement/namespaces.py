@@ -37,9 +37,14 @@ def create(content: Content, c: CreateNamespace) -> Result:
     problem = rest if isinstance(rest, Refusal) else creation_problem(rest, c.namespace, c.shards)
     if problem is not None:
         return problem
+    namespace = _with_new_consumers(c.namespace, content.epoch + 1) if c.replace else c.namespace
+    if isinstance(namespace, Refusal):
+        return namespace
     if rest is not content:
-        delete(content, DeleteNamespace(c.namespace.name))
-    content.namespaces[c.namespace.name] = c.namespace
+        _remove(content, c.namespace.name)
+    content.namespaces[c.namespace.name] = namespace
+    for _ in namespace.consumers:  # each has an epoch as its id
+        content.step_epoch()
     epoch = content.step_epoch()
     for part in c.shards:
         group = content.next_group
@@ -48,7 +53,18 @@ def create(content: Content, c: CreateNamespace) -> Result:
             group, c.namespace.name, part.start, part.end, part.replicas, epoch, kept=bool(part.start)
         )
     explanation = f"namespace {c.namespace.name} has {len(c.shards)} shard{'s' * (len(c.shards) != 1)}"
-    return Answer(epoch, explanation, namespace=c.namespace)
+    return Answer(epoch, explanation, namespace=namespace)
+
+
+def _with_new_consumers(saved: Namespace, first_id: int) -> Namespace | Refusal:
+    """The consumers of a backup have lost their queues. New ids tell their users so."""
+    namespace = saved._replace(consumers=())
+    for number, each in enumerate(saved.consumers, first_id):
+        consumers = _changed_consumers(namespace, each, "", number)
+        if isinstance(consumers, Refusal):
+            return consumers
+        namespace = namespace._replace(consumers=consumers)
+    return namespace
 
 
 def without(content: Content, name: str) -> Content | Refusal:
@@ -57,7 +73,7 @@ def without(content: Content, name: str) -> Content | Refusal:
         return content
     rest = Content()
     content.copy_into(rest)
-    result = delete(rest, DeleteNamespace(name))
+    result = _remove(rest, name)
     return result if isinstance(result, Refusal) else rest
 
 
@@ -246,24 +262,33 @@ def delete(content: Content, c: DeleteNamespace) -> Result:
     found = content.namespaces.get(c.name)
     if found is None:
         return unknown_namespace(content, c.name)
-    if found.consumers:
-        message = (
-            f"namespace {c.name} has consumers, which would lose the changes that they have not confirmed:"
-            f" {', '.join(each.name for each in found.consumers)}. Delete their jobs, or drop them first"
-        )
-        return Refusal(Reason.CONDITION_FAILED, message, "name")
-    rows = content.row(c.name)
-    plans = [plan.id for plan in content.plans.values() if plan.namespace == c.name]
+    return consumers_problem(found) or _remove(content, c.name)
+
+
+def consumers_problem(namespace: Namespace) -> Refusal | None:
+    """Why a namespace must not be deleted or replaced."""
+    if not namespace.consumers:
+        return None
+    message = (
+        f"namespace {namespace.name} has consumers, which would lose their unconfirmed changes:"
+        f" {', '.join(each.name for each in namespace.consumers)}. Delete their jobs, or drop them first"
+    )
+    return Refusal(Reason.CONDITION_FAILED, message, "name")
+
+
+def _remove(content: Content, name: str) -> Result:
+    found, rows = content.namespaces[name], content.row(name)
+    plans = [plan.id for plan in content.plans.values() if plan.namespace == name]
     if plans:
         return Refusal(
             Reason.BUSY, f"plan {plans[0]} is changing its shards: wait until it ends, or cancel it", "name"
         )
     for row in rows:
         del content.shards[row.group]
-    del content.namespaces[c.name]
+    del content.namespaces[name]
     return Answer(
         content.step_epoch(),
-        f"namespace {c.name} and its {len(rows)} shard{'s' * (len(rows) != 1)} are deleted",
+        f"namespace {name} and its {len(rows)} shard{'s' * (len(rows) != 1)} are deleted",
         namespace=found,
     )
 

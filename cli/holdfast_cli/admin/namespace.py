@@ -9,6 +9,8 @@ from holdfast.keys import NAMESPACE
 
 from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, noun, verb
 from holdfast_cli.confirmation import confirm_deletion
+from holdfast_cli.consumers.command import consumers_fields, print_consumers
+from holdfast_cli.data.client import ask_cluster
 from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES
 from holdfast_cli.placement.calls import ask_placement, print_change, request
@@ -159,21 +161,27 @@ def _content_texts(namespace: Namespace) -> tuple[str | None, str | None]:
 @click.argument("name")
 @cluster_options
 def show(options: Options, name: str) -> None:
-    """Shows one namespace with its policy, its use of limits, and its figures.
+    """Shows one namespace with its policy, its use of limits, its figures and its consumers.
 
     The figures are sums over all nodes. Recent ones cover the last 10 to 15 seconds. Totals count from the
     start of each node.
     """
 
-    async def ask(placement: PlacementClient) -> tuple[dict[str, Any], dict[str, Any]]:
-        return namespace_fields(await placement.namespace(name)), await figures.fetch(placement, name)
+    async def ask(placement: PlacementClient) -> tuple[Namespace, dict[str, Any]]:
+        return await placement.namespace(name), await figures.fetch(placement, name)
 
-    settings, found = ask_placement(options, ask)
+    namespace, found = ask_placement(options, ask)
+    settings, consumers = namespace_fields(namespace), []
+    if namespace.consumers:
+        consumers = ask_cluster(options, name, None, lambda client: client.changes.list())
     if options.is_json:
-        print_json(settings | found)
+        print_json(settings | found | {"consumers": consumers_fields(consumers)})
         return
     print_table(("FIELD", "VALUE"), [(field.replace("_", " "), value) for field, value in settings.items()])
     figures.print_figures(settings | found)
+    if consumers:
+        click.echo()
+        print_consumers(consumers)
 
 
 def _change(options: Options, method: str, text: str, **fields: Any) -> None:

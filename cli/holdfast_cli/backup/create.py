@@ -24,7 +24,7 @@ from holdfast_cli.backup.manifest import Image, Manifest, pieces
 from holdfast_cli.backup.sources import Sources
 from holdfast_cli.backup.store import Folder, ImageWriter
 from holdfast_cli.commands import CommandError, Options
-from holdfast_cli.output import range_text
+from holdfast_cli.output import count_text, range_text
 from holdfast_cli.placement.progress_display import ProgressDisplay
 
 
@@ -41,7 +41,7 @@ async def create(
                 imaging = _Imaging(client, sources, folder, first, only, load_percent, display)
                 catalog, images = await imaging.run()
             flaws = [imaging.flaws[image] for image in images if image in imaging.flaws]
-            partial, warnings = bool(only or flaws), (*sources.warnings, *flaws)
+            partial, warnings = bool(only or flaws), (*sources.warnings, *flaws, *_unstored(catalog))
             manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
             verify(folder, manifest)
             folder.finish(manifest)
@@ -51,6 +51,17 @@ async def create(
             raise
         await client.record(pb.RecordBackupRequest(partial=manifest.partial))
     return folder
+
+
+def _unstored(catalog: pb.Catalog) -> list[str]:
+    """Warns of writes that may be neither in the backup nor in a database."""
+    return [
+        f"consumer {each.name} of namespace {space.name} had not stored {count_text(count, 'change')}. The"
+        " backup has no queues, so it lacks the removals among them, and the values that were evicted"
+        for space in catalog.namespaces
+        for each in space.consumers
+        if each.stores and (count := each.figures.keys + each.figures.refused)
+    ]
 
 
 def verify(folder: Folder, manifest: Manifest) -> None:

@@ -101,6 +101,7 @@ async def restore(
         steps = _Steps(client, known)
         await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
         notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
+        notes += _keep_consumers(work)
         keys = sum(len(records.places) for name in names for records, _ in work.records(name))
         if not dry_run:
             await steps.run(work)
@@ -121,6 +122,20 @@ def _keep_limits(work: _Work, present: pb.Catalog) -> list[str]:
     for saved in work.manifest.catalog.namespaces:
         if (target := targets.get(work.names.get(saved.name, ""))) is not None:
             notes += limits.keep_own(saved, target, (records for records, _ in work.records(saved.name)))
+    return notes
+
+
+def _keep_consumers(work: _Work) -> list[str]:
+    """A namespace keeps its consumers only under its own name. Returns what to tell the operator."""
+    notes = []
+    for saved in work.manifest.catalog.namespaces:
+        if work.names.get(saved.name) != saved.name:
+            saved.ClearField("consumers")
+        elif saved.consumers:
+            notes.append(
+                f"namespace {saved.name} keeps changes for {', '.join(each.name for each in saved.consumers)}"
+                " from now on. Resume or drop these consumers, or their queues fill up"
+            )
     return notes
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -51,7 +52,7 @@ $ holdfast consumer read search
 $ holdfast consumer read search --confirm --follow -o json
 """
 _DROP = "# Remove a consumer, with the changes that wait for it\n$ holdfast consumer drop search --discard"
-_COLUMNS = ("NAME", "PREFIX", "STORES", "WAITING", "REFUSED", "OLDEST", "SIZE", "FULL", "COPYING")
+_COLUMNS = ("CONSUMER", "PREFIX", "STORES", "WAITING", "REFUSED", "OLDEST", "SIZE", "FULL", "COPYING")
 
 
 def register(root: click.Group) -> None:
@@ -102,9 +103,19 @@ def list_consumers(options: Options, namespace: str) -> None:
     """Lists the consumers, and what waits for each. The figures are up to a few seconds old."""
     found = ask_cluster(options, namespace, None, lambda client: client.changes.list())
     if options.is_json:
-        print_json([{**_settings(each), "backlog": each.backlog._asdict()} for each in found])
+        print_json(consumers_fields(found))
     else:
-        print_table(_COLUMNS, map(_cells, found))
+        print_consumers(found)
+
+
+def consumers_fields(consumers: Iterable[Consumer]) -> list[dict[str, Any]]:
+    """The settings and the backlog of each, for JSON."""
+    return [{**_settings(each), "backlog": each.backlog._asdict()} for each in consumers]
+
+
+def print_consumers(consumers: Iterable[Consumer]) -> None:
+    """Prints a table of what waits for each."""
+    print_table(_COLUMNS, map(_cells, consumers))
 
 
 @click.argument("name")

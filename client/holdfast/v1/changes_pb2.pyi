@@ -43,7 +43,8 @@ class ChangesTakeRequest(_message.Message):
     """At most so many changes, 1..1000. 0: 1000. A page also ends at 1 MiB of values."""
     wait_ms: _builtins.int
     """If there is nothing between `from` and `until`, wait this long for a change there, but at most half of the call's
-    time. Set it only at the beginning of a round. 0: do not wait.
+    time. Set it only at the beginning of a round. If `receipt` has several changes, the call may also wait up to 50 ms
+    for a fuller page. 0: do not wait.
     """
     text: _builtins.bool
     """Also return keys and values as text. Default: false."""

@@ -201,6 +201,7 @@ def test_reflection_answers_both_versions(tmp_path: Path) -> None:
                     "holdfast.v1.Backup",
                     "holdfast.v1.Recovery",
                     "holdfast.v1.Cache",
+                    "holdfast.v1.Changes",
                     "holdfast.v1.Devices",
                     "holdfast.v1.Placement",
                     "holdfast.v1.Watch",

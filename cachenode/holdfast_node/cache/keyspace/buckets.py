@@ -117,31 +117,6 @@ class Buckets:
             self._join(bucket)
         return record
 
-    def set_all(self, items: Iterable[tuple[bytes, bytes]]) -> None:
-        """As `set` for each, in less time if there are no deadlines."""
-        starts, row, more_bytes, more_keys = self._starts, self._buckets, 0, 0
-        for key, record in items:
-            bucket = row[bisect_right(starts, key) - 1]
-            if bucket.shared or bucket.due or record[9:17] != NO_DEADLINE:
-                self.set(key, record)
-                continue
-            records = bucket.records
-            old = records.get(key)
-            records[key] = record
-            if old is None:
-                added = len(key) + len(record) + RECORD_OVERHEAD
-                bucket.bytes += added
-                bucket.ordered = None
-                more_bytes += added
-                more_keys += 1
-                if len(records) > BUCKET_KEYS_MAX:
-                    self._split(bucket)
-            elif added := len(record) - len(old):
-                bucket.bytes += added
-                more_bytes += added
-        self.byte_count += more_bytes
-        self.key_count += more_keys
-
     def remove_all(self, keys: list[bytes]) -> None:
         """As `remove` for each, a bucket at a time. The keys exist, and are in order."""
         first = 0

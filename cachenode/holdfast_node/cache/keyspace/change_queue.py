@@ -45,7 +45,6 @@ _GONE, _HAS_VALUE, _KIND = 0x80, 0x40, 0x0F
 # After the header of a record that is set aside: the revision of its change, whether it is from a copy, and
 # the length of the reason. Then the reason and the value follow.
 _ASIDE: Final = struct.Struct("<Q?H")
-_KIND_OF, _KEY_AND_RECORD = itemgetter(0), itemgetter(1, 3)  # of a change
 _new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
@@ -139,18 +138,15 @@ class ChangeQueue:
         if consumer.prefix:
             prefix, skipped = consumer.prefix, consumer.hash_bytes
             changes = [change for change in changes if change[1].startswith(prefix, skipped)]
-        has_only_puts = list(map(_KIND_OF, changes)).count(PUT) == len(changes)
-        if consumer.stores and not has_only_puts:
+        if consumer.stores:
             changes = [change for change in changes if change[0] == PUT]
         if not changes:
             return
-        revision = changes[-1][2]
+        revision, store = changes[-1][2], self.records.set
         self._note_arrival(stamp_ms, revision)
-        if consumer.stores or has_only_puts:
-            self.records.set_all(map(_KEY_AND_RECORD, changes))
-        else:
-            for change in changes:
-                self.records.set(change[1], self._record_of(change))
+        for change in changes:
+            record = change[3]
+            store(change[1], record if change[0] == PUT and record else self._record_of(change))
         if self.refused.key_count:
             self._replace_refused([change[1] for change in changes], revision)
         if consumer.starts_over and self.is_full:
@@ -180,9 +176,6 @@ class ChangeQueue:
 
     def _record_of(self, change: Change) -> bytes:
         kind, key, revision, record = change[:4]
-        if kind == PUT:
-            assert record is not None, "a put has a record"
-            return record
         if kind == TOUCHED:  # its record has the revision of the value, which may have been taken
             assert record is not None, "a touch has a record"
             return HEADER.pack(0, revision, HEADER.unpack_from(record)[2]) + record[HEADER_BYTES:]

@@ -21,7 +21,7 @@ from holdfast_node.access import table as t
 from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import LOCAL
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
-from holdfast_node.cache.policy import Mirror
+from holdfast_node.cache.policy import Consumer, Mirror
 from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
@@ -141,6 +141,9 @@ class CatalogCalls:
             if left := sorted(set(restore.staged) - names):
                 message = f"a restore of {', '.join(left)} is unfinished: repeat it, or end it with --abort"
                 raise error(Reason.CONDITION_FAILED, message)
+            for name in sorted((names - set(restore.staged)) & leading.state.namespaces.keys()):
+                if problem := namespaces.consumers_problem(leading.state.namespaces[name]):
+                    raise convert.refusal(problem)
             self._writer.check_nodes(need_tls=request.access_enabled)
             if restore.id != request.id:
                 del restore.replaced[:]
@@ -153,6 +156,7 @@ class CatalogCalls:
         if leading.state.level >= MIRRORS_LEVEL:
             mirror = Mirror.of(request.namespace.mirror).after_loss()
             namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
+        namespace = namespace._replace(consumers=tuple(map(Consumer.of, request.namespace.consumers)))
         async with self._writer.lock:
             restore = own_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:

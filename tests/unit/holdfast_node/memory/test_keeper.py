@@ -7,9 +7,12 @@ from collections.abc import Mapping
 
 from holdfast.errors import HoldfastError, Reason
 from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.policy import Consumer
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
 from holdfast_node.memory.keeper import MemoryKeeper
 from holdfast_node.monitoring.memory import Use
+from holdfast_node.placement.commands import RaiseLevel, SetNamespace
 
 from tests.unit.holdfast_node.cores import LEFT, SOURCE, Core, Cores, copy_of, moved_to
 from tests.unit.holdfast_node.scripted import delete_range, put
@@ -75,6 +78,20 @@ def test_a_node_that_is_down_bounds_its_shards_after_the_others_restart() -> Non
         node.restart()
 
     assert cluster.is_refused_within(20)
+
+
+def test_a_queue_stops_growing_on_a_full_node() -> None:
+    """Its namespace evicts, and its own bound is far away."""
+    cluster = KeptCores()
+    namespace = cluster.led().hosted(SOURCE).entry.namespace
+    cluster.conducting()
+    cluster.ask(RaiseLevel(LEVEL_MAX, (1, 2, 3)))
+    cluster.ask(SetNamespace(namespace, set_consumer=Consumer(0, "db", stores=True, copies=False)))
+    cluster.until(lambda: bool(cluster.led().hosted(SOURCE).state.queues))
+    cluster.limit(SMALL, 3)
+
+    assert cluster.is_refused_within(30)
+    assert "the memory of a node" in cluster.write(b"a").message
 
 
 def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:

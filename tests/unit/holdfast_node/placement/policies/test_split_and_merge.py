@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.results import QueueFigures
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import Planning, Policy
@@ -124,10 +125,18 @@ def test_neighbours_on_different_nodes_are_moved_first():
 
 
 @pytest.mark.parametrize(
-    "figures", [{"bytes": 16 << 20}, {"ops_per_s": 26}, {"leader": 0}, {"has_quorum": False}]
+    "figures",
+    [
+        {"bytes": 16 << 20},
+        {"ops_per_s": 26},
+        {"leader": 0},
+        {"has_quorum": False},
+        {"queues": (QueueFigures(1, bytes=16 << 20),)},
+        {"queues": (QueueFigures(1, fullness=0.2),)},
+    ],
 )
 def test_large_busy_and_leaderless_neighbours_are_not_merged(figures):
-    """At merge_bytes together, in use, or without a majority."""
+    """At merge_bytes together with their queues, in use, or without a majority."""
     world = cluster(3, shards=2, kept=False)
     world.shards = {group: load._replace(**figures) for group, load in world.shards.items()}
 
