@@ -1,7 +1,7 @@
 """What a consumer costs the writers of its namespace: `python -m bench.consumer_cost`.
 
-Two clusters take turns at going first. One has a consumer: first its queue is only filled, then another process
-drains it. Each round gives one ratio of their rates, and one of the CPU time of all nodes for a write.
+Two clusters take turns at going first. One has a consumer: first its queue is only filled, then another
+process drains it. Each round gives one ratio of their rates, and one of all nodes' CPU time for a write.
 """
 
 from __future__ import annotations

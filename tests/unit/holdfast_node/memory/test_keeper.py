@@ -12,7 +12,7 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
 from holdfast_node.memory.keeper import MemoryKeeper
 from holdfast_node.monitoring.memory import Use
-from holdfast_node.placement.commands import RaiseLevel, SetNamespace
+from holdfast_node.placement.commands import SetNamespace
 
 from tests.unit.holdfast_node.cores import LEFT, SOURCE, Core, Cores, copy_of, moved_to
 from tests.unit.holdfast_node.scripted import delete_range, put
@@ -82,11 +82,8 @@ def test_a_node_that_is_down_bounds_its_shards_after_the_others_restart() -> Non
 
 def test_a_queue_stops_growing_on_a_full_node() -> None:
     """Its namespace evicts, and its own bound is far away."""
-    cluster = KeptCores()
-    namespace = cluster.led().hosted(SOURCE).entry.namespace
-    cluster.conducting()
-    cluster.ask(RaiseLevel(LEVEL_MAX, (1, 2, 3)))
-    cluster.ask(SetNamespace(namespace, set_consumer=Consumer(0, "db", stores=True, copies=False)))
+    cluster = KeptCores(placement=True, level=LEVEL_MAX)
+    cluster.ask(SetNamespace("default", set_consumer=Consumer(0, "db", stores=True, copies=False)))
     cluster.until(lambda: bool(cluster.led().hosted(SOURCE).state.queues))
     cluster.limit(SMALL, 3)
 
