@@ -39,6 +39,7 @@ from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, tx
 from holdfast_cli.devices import command as device
 from holdfast_cli.devices import simulate
 from holdfast_cli.jobs import job, worker
+from holdfast_cli.mirror import command as mirror
 from holdfast_cli.recovery import command as recover
 from holdfast_cli.server import dev, serve, wal
 from holdfast_cli.shell import command as shell
@@ -76,6 +77,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "incr": (keys, "Adds to a number and prints the result."),
     "job": (job, "Lists, pauses and deletes the jobs of workers."),
     "load": (load, "Writes the keys in a JSON Lines or CSV file."),
+    "mirror": (mirror, "Keeps a copy of namespaces of another region."),
     "namespace": (namespace, "Manages namespaces and their policies."),
     "node": (node, "Lists and changes the nodes of the cluster."),
     "op": (op, "Lists, follows and cancels plans (splits, merges, moves)."),

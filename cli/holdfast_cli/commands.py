@@ -225,6 +225,13 @@ class Options:
         """Table or json."""
         return str(self.given.get("output", "table"))
 
+    @staticmethod
+    def of_cluster(name: str) -> Options:
+        """Those of a second cluster, by its context or endpoints. It gets no credentials of the first."""
+        options, field = Options(), "endpoints" if ":" in name else "context"
+        options.given, options.typed = {field: name}, {field}
+        return options
+
     def note_cluster(self) -> None:
         """Names the cluster before it is changed, once, if a context chose it: nobody typed its address."""
         is_from_context = self.context is not None and self.context.endpoints == self.endpoints

@@ -61,9 +61,7 @@ async def of_cluster(
     own: Options, name: str, namespace: str, prefix: bytes, size: int, at: str | None
 ) -> Pages:
     """The position is that of the scan. The credentials of the target are never sent to the source."""
-    options, field = Options(), "endpoints" if ":" in name else "context"
-    options.given, options.typed = {field: name}, {field}
-    async with open_client(options, namespace) as client:
+    async with open_client(Options.of_cluster(name), namespace) as client:
         while at != "":
             page = await client.scan_page(
                 prefix=prefix, limit=size, from_=bytes.fromhex(at or ""), timeout_s=own.timeout_s

@@ -42,11 +42,12 @@ async def call(
     *,
     node: int = 0,
     repeated: Callable[[int], bytes] | None = None,
+    waits_s: float = 0.0,
 ) -> bytes:
     """Returns the response. Raises HoldfastError.
 
     node: the one to ask first, if it is alive. repeated: of a write: its request after an attempt with an
-    unknown outcome, given the ms since that began.
+    unknown outcome, given the ms since that began. waits_s: is added to the time of each attempt.
     """
     session.check_usable()
     clock, doubt_began = asyncio.get_running_loop().time, 0.0
@@ -56,7 +57,7 @@ async def call(
     async def send(address: str, left_s: float) -> bytes:
         nonlocal doubt_began
         began = clock()
-        limit_s = min(left_s, ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s))
+        limit_s = min(left_s, waits_s + min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s)))
         data = repeated(1 + int(1000 * (began - doubt_began))) if repeated and doubt_began else request
         try:
             return await session.channels.call(address, method, data, limit_s)

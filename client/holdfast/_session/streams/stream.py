@@ -62,7 +62,7 @@ class NodeStream(Link):
         self.backlog: list[Call] = []  # calls that wait for the welcome
         self.outstanding: dict[int, Call | HedgedRead | Rows] = {}
         self._listener = listener
-        self._takes_columns = False
+        self.feature_level = 0
         self._queues: dict[str, list[Call]] = {}  # by namespace: a frame has only one
         self._latest, self._latest_namespace = Frame(0, 0.0), ""
         self._is_hurried = False  # a queued call has little time left
@@ -183,7 +183,7 @@ class NodeStream(Link):
 
     def _operations(self, calls: list[Call], frame: Frame) -> list[bytes]:
         parts = []
-        may_group = self._takes_columns and len(calls) >= frames.ROWS_MIN
+        may_group = self.feature_level >= wire.COLUMNS_LEVEL and len(calls) >= frames.ROWS_MIN
         for rows in frames.grouped(calls) if may_group else (calls,):
             if may_group and len(rows) >= frames.ROWS_MIN:
                 sequence = self._listener.next_sequence()
@@ -198,7 +198,7 @@ class NodeStream(Link):
     # ---- life cycle ----
 
     def _on_welcome(self, welcome: Any) -> None:
-        self._takes_columns = welcome.feature_level >= wire.COLUMNS_LEVEL
+        self.feature_level = welcome.feature_level
         self._listener.on_welcome(self, welcome)
 
     def _on_slow_welcome(self) -> None:

@@ -1,0 +1,229 @@
+"""The verbs of `holdfast mirror`, and their options."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    Function,
+    Options,
+    cluster_options,
+    complete_context,
+    noun,
+    run,
+    verb,
+)
+from holdfast_cli.mirror import create, promote, status
+from holdfast_cli.output import print_json
+from holdfast_cli.parameters import BYTES, MILLISECONDS, SECONDS
+
+FENCE_AFTER_MS = (3000, 60_000)
+QUEUE_BYTES = (1 << 20, 1 << 40)
+
+EXAMPLES = """
+# Keep a copy of two namespaces of region eu in region us
+$ holdfast --context us mirror create shop devices --from eu
+$ holdfast --context us mirror status
+
+# Region eu is lost
+$ holdfast --context us mirror promote shop devices
+
+# It is back
+$ holdfast --context eu mirror reverse shop devices --from us
+$ holdfast --context eu mirror promote shop devices --planned
+"""
+
+_CREATE = """
+# Workers of us reach eu as their destination eu
+$ holdfast --context us mirror create shop devices --from eu
+
+# The source was restored, and is right: copy it again
+$ holdfast --context us mirror create shop --from eu --overwrite
+"""
+
+_STATUS = """
+# All mirrors of this cluster
+$ holdfast mirror status
+
+# As a check in a script
+$ holdfast mirror status shop --max-lag 2s -o json
+"""
+
+_PROMOTE = """
+# The source is lost
+$ holdfast --context us mirror promote shop devices
+
+# The source is alive: hand over without loss
+$ holdfast --context us mirror promote shop devices --planned
+"""
+
+_REVERSE = """
+# eu is back, and becomes the mirror of us
+$ holdfast --context eu mirror reverse shop devices --from us --save old-values
+"""
+
+_DELETE = """
+# Stop following; the copy stays
+$ holdfast --context us mirror delete shop
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    group = noun(root, "mirror", "Keeps a copy of namespaces of another region.", EXAMPLES)
+    verb(group, "create", _CREATE)(create_mirrors)
+    verb(group, "status", _STATUS)(show_status)
+    verb(group, "promote", _PROMOTE)(promote_mirrors)
+    verb(group, "reverse", _REVERSE)(reverse_mirrors)
+    verb(group, "delete", _DELETE)(delete_mirrors)
+
+
+def _namespaces(*, required: bool = True) -> Callable[[Function], Function]:
+    metavar = "NAMESPACE..." if required else "[NAMESPACE]..."
+    return click.argument(
+        "names", metavar=metavar, nargs=-1, required=required,
+        callback=lambda _ctx, _parameter, names: tuple(dict.fromkeys(names)),
+    )  # fmt: skip
+
+
+def _source_option(*, required: bool) -> Callable[[Function], Function]:
+    default = "" if required else " Default: as at the creation."
+    return click.option(
+        "--from", "source", metavar="CLUSTER", required=required, shell_complete=complete_context,
+        help=f"The source: a context, or HOST:PORT without TLS.{default}",
+    )  # fmt: skip
+
+
+def _within(least: int, most: int, text: str) -> Any:
+    def check(_ctx: click.Context, _parameter: click.Parameter, value: int | None) -> int | None:
+        if value is not None and not least <= value <= most:
+            raise click.BadParameter(f"must be {text}")
+        return value
+
+    return check
+
+
+def _copy_options(function: Function) -> Function:
+    options: tuple[Callable[[Function], Function], ...] = (
+        _namespaces(),
+        _source_option(required=True),
+        click.option(
+            "--destination", metavar="NAME",
+            help="The source's name in the workers' configuration. Default: that of its context, or"
+            " `default`.",
+        ),
+        click.option(
+            "--queue-size", "queue_bytes", type=BYTES, callback=_within(*QUEUE_BYTES, "1MiB to 1TiB"),
+            help="For changes that wait in one shard of the source. Beyond it the shard is copied again."
+            " Default: 64MiB.",
+        ),
+        click.option(
+            "--fence-after", "fence_after_ms", type=MILLISECONDS,
+            callback=_within(*FENCE_AFTER_MS, "3s to 1m"),
+            help="The source refuses writes while the mirror is silent for so long. Default: never.",
+        ),
+        click.option(
+            "--save", "folder", type=click.Path(path_type=Path, file_okay=False), default=".",
+            help="The folder for the values that the copy replaces. Default: the current one.",
+        ),
+        click.option("--no-wait", is_flag=True, help="Do not wait for the first copy."),
+        cluster_options,
+    )  # fmt: skip
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@click.option("--overwrite", is_flag=True, help="Replace the keys here. Those that differ are saved first.")
+@_copy_options
+def create_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> None:
+    """Makes namespaces of this cluster mirrors of those in another.
+
+    A namespace is created with the source's settings, or must be empty. A worker of this cluster copies the
+    keys, then each change. A mirror serves reads, and refuses writes. Repeat the command to continue after an
+    interruption, or to change --queue-size or --fence-after.
+    """
+    _copy(options, names, create.Asked(**asked))
+
+
+@_copy_options
+def reverse_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> None:
+    """Makes the old primary a mirror of the promoted side.
+
+    Run it against the old primary. The promoted side wins. Each key that will be overwritten or deleted is
+    first saved to a file, in which the writes that never reached the mirror are marked.
+    """
+    _copy(options, names, create.Asked(**asked, overwrite=True, reverses=True))
+
+
+def _copy(options: Options, names: tuple[str, ...], asked: create.Asked) -> None:
+    options.note_cluster()
+    rows = run(create.create(options, names, asked), continues="run the same command again to go on")
+    if options.is_json:
+        print_json(rows)
+
+
+@_namespaces(required=False)
+@click.option("--max-lag", "max_lag_s", type=SECONDS, default="10s", show_default=True, help="A healthy lag.")
+@cluster_options
+def show_status(options: Options, names: tuple[str, ...], max_lag_s: float) -> None:
+    """Shows how far mirrors are behind, in seconds and keys.
+
+    It needs neither the source nor a worker. Exit code 1: there is no mirror, or one has a problem, has not
+    ended its first copy, or lags more than --max-lag.
+    """
+    rows = run(status.collect(options, names, max_lag_s))
+    if options.is_json:
+        print_json(rows)
+    else:
+        status.show(rows)
+    if not all(row["healthy"] for row in rows):
+        click.get_current_context().exit(EXIT_ERROR)
+
+
+@_namespaces()
+@click.option("--planned", is_flag=True, help="The source is alive: fence it, take its last writes, promote.")
+@click.option(
+    "--force", is_flag=True,
+    help="Also if the source may be alive, or the first copy is incomplete. Reopens a fenced old primary.",
+)  # fmt: skip
+@_source_option(required=False)
+@cluster_options
+def promote_mirrors(
+    options: Options, names: tuple[str, ...], planned: bool, force: bool, source: str | None
+) -> None:
+    """Lets mirrors accept writes, and names the time up to which they are complete.
+
+    Without an option it is refused while the source answers. It needs no worker, and is safe to repeat. The
+    old primary refuses writes as soon as this command or a worker reaches it.
+    """
+    if planned and force:
+        raise click.UsageError("--planned loses no write, and --force may: give one of them")
+    options.note_cluster()
+    work = promote.promote(options, names, source, planned=planned, force=force)
+    rows = run(work, continues="neither side may accept writes until you run the same command again")
+    if options.is_json:
+        print_json(rows)
+    else:
+        promote.show(rows)
+
+
+@_namespaces()
+@click.option("--force", is_flag=True, help="Also if the source does not answer. It then keeps its queue.")
+@_source_option(required=False)
+@cluster_options
+def delete_mirrors(options: Options, names: tuple[str, ...], force: bool, source: str | None) -> None:
+    """Ends mirrors: deletes their jobs, and their queues at the source.
+
+    The keys stay, and writes are still refused. Then delete the namespace, or use it apart from the source
+    with `holdfast mirror promote --force`.
+    """
+    options.note_cluster()
+    rows = run(create.delete(options, names, source, force=force), writes=True)
+    if options.is_json:
+        print_json(rows)

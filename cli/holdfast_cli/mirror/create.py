@@ -1,0 +1,354 @@
+"""Sets a mirror up, in either direction, and takes it down.
+
+All namespaces are checked before one is changed. Each step is safe to repeat, so the same command continues
+after an interruption.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import click
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1.placement_pb2 import Namespace
+from holdfast_worker import store
+from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
+from holdfast_worker.records import DEFAULT_DESTINATION, Job
+
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.jobs import common
+from holdfast_cli.mirror import replaced
+from holdfast_cli.mirror.sides import Clusters, Stored, check_level, connected, for_all, refusal
+from holdfast_cli.output import count_text
+from holdfast_cli.placement.progress_display import ProgressDisplay
+
+POLL_S: Final = 0.25
+STEP_S: Final = 30.0
+"""For a call that waits for all shards."""
+STALLED_S: Final = 30.0
+
+
+class Asked(NamedTuple):
+    """The options of `create` and `reverse`."""
+
+    source: str
+    destination: str | None
+    queue_bytes: int | None
+    fence_after_ms: int | None
+    folder: Path
+    no_wait: bool
+    overwrite: bool
+    reverses: bool = False
+
+
+class _Pair(NamedTuple):
+    """A namespace on both sides, as it was found. `ours` is None if it does not exist here."""
+
+    source: Side
+    here: Side
+    theirs: Namespace
+    ours: Namespace | None
+    stored: Stored | None
+
+    @property
+    def consumer(self) -> str:
+        """Its name at the source. Two clusters may have the same name."""
+        cluster = re.sub(r"[^a-z0-9._-]", "-", self.here.cluster_id.lower())[:40]
+        return f"{KIND}-{cluster}-{self.here.incarnation:x}"
+
+    @property
+    def is_following(self) -> bool:
+        """Whether it is a sound mirror of this source already."""
+        if self.ours is None or (mirror := self.ours.mirror).role != Role.ROLE_FOLLOWING or mirror.is_broken:
+            return False
+        known = {
+            (self.source.incarnation, each.id) for each in self.theirs.consumers if each.name == self.consumer
+        }
+        return (mirror.incarnation, mirror.consumer_id) in known
+
+    @property
+    def old_consumer(self) -> str | None:
+        """The consumer here through which the source has followed this cluster."""
+        mirror, consumers = self.theirs.mirror, self.ours.consumers if self.ours else ()
+        if mirror.role != Role.ROLE_PROMOTED:
+            return None
+        found = (
+            each.name for each in consumers if each.id == mirror.consumer_id and each.name.startswith(KIND)
+        )
+        return next(found, None)
+
+    @property
+    def layout(self) -> dict[str, Any]:
+        return {name: getattr(self.theirs, name) for name in ("hashed", "unit_parts", "unit_separator")}
+
+
+async def create(options: Options, names: tuple[str, ...], asked: Asked) -> list[dict[str, Any]]:
+    """Returns a row of JSON output for each namespace."""
+    async with connected(options) as clusters:
+        destination = _destination(options, asked)
+        for name in names:
+            store.check(Job(namespace=name, name=KIND, kind=KIND, destination=destination))
+        pairs = await for_all(_checked(clusters, name, asked) for name in names)
+        rows, jobs = [], []
+        for pair in pairs:
+            try:
+                counts = await _make_mirror(pair, asked)
+                jobs.append(await _store_job(clusters, pair, asked, destination))
+            except HoldfastError as problem:
+                advice = "When that is solved, run the same command again"
+                raise CommandError(
+                    f"{pair.here.namespace} is not set up: {problem}. {advice}", cause=problem
+                ) from None
+            rows.append(
+                {"namespace": pair.here.namespace, "source": asked.source, "job": jobs[-1].path, **counts}
+            )
+        for job in jobs:
+            if asked.no_wait:
+                note(
+                    f"{job.namespace} is a mirror of {asked.source}; `holdfast mirror status` shows its copy"
+                )
+            else:
+                await _wait_for_copy(clusters, job)
+        return rows
+
+
+def _destination(options: Options, asked: Asked) -> str:
+    try:
+        return common.destination_name(options, asked.destination or asked.source, "cluster")
+    except click.UsageError:  # only the worker of `holdfast dev` takes an address
+        if asked.destination:
+            raise
+        return DEFAULT_DESTINATION
+
+
+# ---- checks ----
+
+
+async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
+    """Raises CommandError."""
+    source, here = await clusters.source(asked.source, name), clusters.here(name)
+    if source.is_same_cluster(here):
+        raise refusal(
+            f"{asked.source} is this cluster ({here.peer}), and a namespace cannot mirror itself: choose the"
+            " cluster of the copy with --context or --endpoints"
+        )
+    check_level(source, "the source")
+    if (theirs := await source.describe()) is None:
+        raise refusal(f"the source {asked.source} has no namespace {name}, or gives you no right to it")
+    pair = _Pair(source, here, theirs, await here.describe(), await clusters.job(name))
+    if pair.stored is None and await clusters.jobs.get(name, KIND):
+        raise refusal(f"another job has the mirror's name: run `holdfast job delete {name}/{KIND}`")
+    if obstacle := _source_problem(pair, asked) or _own_problem(pair, asked):
+        raise refusal(obstacle)
+    consumer = {"name": pair.consumer, "copies": True, "starts_over": True}
+    await source.call("Placement/SetNamespace", name=name, set_consumer=consumer, dry_run=True)
+    if pair.ours is not None and not asked.overwrite and not pair.is_following:
+        try:
+            await _follow(pair, dry_run=True)
+        except HoldfastError as problem:
+            if problem.reason is not Reason.CONDITION_FAILED:
+                raise
+            raise refusal(
+                f"{problem.message}. To replace its keys, add --overwrite; those that differ are saved first"
+            ) from None
+    return pair
+
+
+def _source_problem(pair: _Pair, asked: Asked) -> str:
+    name, mirror = pair.here.namespace, pair.theirs.mirror
+    if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
+        return (
+            f"{name} at {asked.source} is itself a mirror, of {mirror.peer}. Mirrors form no chain and no"
+            " circle: follow the primary, or promote that mirror first"
+        )
+    if mirror.role == Role.ROLE_SUPERSEDED:
+        return (
+            f"{name} at {asked.source} is an old primary, whose successor is {mirror.peer}: follow that one"
+        )
+    if asked.reverses and mirror.role != Role.ROLE_PROMOTED and not pair.is_following:
+        return (
+            f"{name} at {asked.source} is no promoted mirror. Run `mirror reverse` against the old primary,"
+            " with --from the promoted side"
+        )
+    if asked.fence_after_ms and mirror.role == Role.ROLE_LEASED and not pair.is_following:
+        return f"{name} at {asked.source} depends on {mirror.peer}: only one mirror can have --fence-after"
+    return ""
+
+
+def _own_problem(pair: _Pair, asked: Asked) -> str:
+    name, ours = pair.here.namespace, pair.ours
+    if ours is None or pair.is_following:
+        return ""
+    if differing := [field for field, value in pair.layout.items() if getattr(ours, field) != value]:
+        return (
+            f"namespace {name} here differs from the source's in {', '.join(differing)}, which cannot change:"
+            f" run `holdfast namespace delete {name}`, and this command creates it"
+        )
+    if ours.mirror.role == Role.ROLE_PROMOTING:
+        return f"the promotion of {name} here is not complete: repeat `holdfast mirror promote {name}`"
+    if pair.old_consumer and not asked.overwrite:
+        return f"{name} here is the old primary of {asked.source}: use `holdfast mirror reverse`"
+    if others := [each.name for each in ours.consumers if each.name != pair.old_consumer]:
+        return (
+            f"namespace {name} here has consumers ({', '.join(others)}), and a mirror can have none: delete"
+            " their jobs or mirrors, or drop them with `holdfast consumer drop`"
+        )
+    return ""
+
+
+# ---- steps ----
+
+
+async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
+    """Returns what the copy replaces."""
+    source, counts = pair.source, dict(replaced.NOTHING)
+    if pair.ours is None:
+        await _create_namespace(pair)
+    elif asked.overwrite and not pair.is_following:
+        counts = await _give_way(pair, pair.ours, asked.folder)
+    if not pair.is_following:  # what an earlier consumer has confirmed may not be here
+        earlier = pair.stored and consumer_in(pair.theirs, pair.stored.settings)
+        for each in pair.theirs.consumers:
+            if each.name == pair.consumer or each == earlier:
+                await source.client.changes.drop(each.name, discard=True, timeout_s=STEP_S)
+    consumer = await source.client.changes.create(
+        pair.consumer, copies=True, starts_over=True, bytes_max=asked.queue_bytes, timeout_s=STEP_S
+    )
+    await _follow(pair, consumer_id=consumer.id, overwrite=asked.overwrite and not pair.is_following)
+    return counts
+
+
+async def _follow(pair: _Pair, **fields: Any) -> None:
+    source = {"peer": pair.source.peer, "incarnation": pair.source.incarnation}
+    await pair.here.mirrors("Follow", timeout_s=STEP_S, **source, **pair.layout, **fields)
+
+
+async def _create_namespace(pair: _Pair) -> None:
+    source, here = pair.source, pair.here
+    wanted = Namespace()
+    wanted.CopyFrom(pair.theirs)
+    for field in ("mirror", "home", "consumers"):
+        wanted.ClearField(field)
+    await here.call("Placement/CreateNamespace", timeout_s=STEP_S, namespace=wanted, cuts=await source.cuts())
+    try:
+        for access in (await source.call("Access/GetAccess")).namespaces:
+            if access.name == here.namespace:
+                await here.call("Access/SetNamespaceAccess", namespace=access)
+    except HoldfastError as problem:
+        note(f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {problem}")
+
+
+async def _give_way(pair: _Pair, ours: Namespace, folder: Path) -> dict[str, Any]:
+    """Stops the writes here, and saves what the copy will replace."""
+    here, name = pair.here, pair.here.namespace
+    if ours.mirror.role != Role.ROLE_FOLLOWING:
+        await here.mirrors("SetSuccessor", peer=pair.source.peer, timeout_s=STEP_S)
+    elif lag_s(await here.status()) is None:  # it has never had a write of its own since its keys were saved
+        return dict(replaced.NOTHING)
+    # After a restore or recovery, the queue does not tell what was mirrored.
+    consumer = pair.old_consumer if pair.theirs.mirror.incarnation == here.incarnation else None
+    with ProgressDisplay(f"comparing {name}", is_quiet=True) as display:
+        counts = await replaced.save(
+            here, pair.source, consumer, folder, lambda done: display.show(done, ours.keys, f"{done} keys")
+        )
+    if counts["file"]:
+        note(
+            f"{name}: the copy overwrites {count_text(counts['overwritten'], 'key')} and deletes"
+            f" {counts['deleted']}. Of these, {counts['unmirrored']} may never have reached the other side."
+            f" The old values are in {counts['file']}"
+        )
+    else:
+        note(f"{name}: the copy overwrites and deletes nothing")
+    if pair.old_consumer:
+        await here.client.changes.drop(pair.old_consumer, discard=True, timeout_s=STEP_S)
+    return counts
+
+
+async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked, destination: str) -> Job:
+    mirror, stored = (await pair.here.status()).mirror, pair.stored
+    kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
+    settings = Settings(
+        source=asked.source,
+        cluster_id=pair.source.cluster_id,
+        consumer=pair.consumer,
+        consumer_id=mirror.consumer_id,
+        incarnation=mirror.incarnation,
+        successor=pair.here.peer,
+        fence_after_ms=asked.fence_after_ms or kept_ms,
+    )
+    fields: dict[str, Any] = {"settings": asdict(settings), "destination": destination}
+    if stored is not None:
+        return (await clusters.jobs.change(stored.entry.job, paused=False, **fields)).job
+    return (
+        await clusters.jobs.create(Job(namespace=pair.here.namespace, name=KIND, kind=KIND, **fields))
+    ).job
+
+
+async def _wait_for_copy(clusters: Clusters, job: Job) -> None:
+    """Raises CommandError if the job does not work."""
+    name, worked_at = job.namespace, time.monotonic()
+    with ProgressDisplay(f"copying {name}") as display:
+        while entry := await clusters.jobs.get(name, KIND):
+            progress = entry.status.progress if entry.status and entry.phase == "running" else None
+            if progress and progress.doing == "following":
+                display.print(f"{name} is copied, and follows {job.settings['source']}")
+                return
+            if progress and not progress.details.get("problem"):
+                done, total, worked_at = progress.done or 0, progress.total or 0, time.monotonic()
+                display.show(done, total, f"{100 * done // max(total, 1)} % of {count_text(total, 'key')}")
+            patience_s = common.START_S if entry.phase == "waiting" else STALLED_S
+            if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + patience_s:
+                why = (
+                    progress.details.get("problem")
+                    if progress
+                    else await common.problem_of(clusters.jobs, entry)
+                )
+                raise CommandError(
+                    f"{name} is a mirror, but is not being copied. Its job is {entry.phase}:"
+                    f" {why or 'no cause is known'}"
+                )
+            await asyncio.sleep(POLL_S)
+    raise CommandError(f"job {job.path} was deleted meanwhile")
+
+
+# ---- the end of a mirror ----
+
+
+async def delete(
+    options: Options, names: tuple[str, ...], source: str | None, *, force: bool
+) -> list[dict[str, Any]]:
+    """Returns a row of JSON output for each namespace."""
+    async with connected(options) as clusters:
+        found = [await clusters.job(name) for name in names]
+        if missing := [name for name, stored in zip(names, found, strict=True) if stored is None]:
+            raise refusal(f"there is no job of a mirror for {', '.join(missing)}")
+        return [await _delete(clusters, stored, source, force=force) for stored in found if stored]
+
+
+async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, force: bool) -> dict[str, Any]:
+    job, settings = stored.entry.job, stored.settings
+    is_dropped = False
+    try:
+        source = await clusters.source(given or settings.source, job.namespace)
+        found = await source.describe()
+        await clusters.jobs.change(job, paused=True)  # or it would renew the fence
+        await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", STEP_S)
+        if found and found.mirror.role == Role.ROLE_LEASED and found.mirror.peer == settings.successor:
+            await source.mirrors("SetSuccessor", peer="", timeout_s=STEP_S)
+        # An old primary keeps its queue, from which `reverse` learns what was not mirrored.
+        if found and found.mirror.role != Role.ROLE_SUPERSEDED and consumer_in(found, settings):
+            await source.client.changes.drop(settings.consumer, discard=True, timeout_s=STEP_S)
+            is_dropped = True
+    except (HoldfastError, click.UsageError) as problem:
+        if not force:
+            advice = "Name the source with --from, or add --force"
+            raise CommandError(f"the mirror of {job.namespace} is not deleted: {problem}. {advice}") from None
+        note(f"warning: the source keeps consumer {settings.consumer} of {job.namespace}: {problem}")
+    await clusters.jobs.delete(job)
+    note(f"{job.namespace} no longer follows {settings.source}; its keys stay")
+    return {"namespace": job.namespace, "source": settings.source, "queue_dropped": is_dropped}

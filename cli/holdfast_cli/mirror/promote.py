@@ -1,0 +1,282 @@
+"""`holdfast mirror promote`: decides whether a mirror may take over, and lets it.
+
+Invariants:
+- Without --force, a mirror is promoted only if its source is fenced, or answers neither the command nor a
+  worker.
+- All namespaces are checked before one is changed. With --planned all are fenced before one is promoted.
+- A fence is never lifted here, because another run of the command may have relied on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final
+
+import click
+from holdfast._shared import retry
+from holdfast.errors import HoldfastError
+from holdfast.v1.mirrors_pb2 import MirrorsStatusResponse
+from holdfast.v1.placement_pb2 import Namespace
+from holdfast_worker.mirror.job import fence_old_primary
+from holdfast_worker.mirror.pages import Pace, Pages
+from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
+
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.mirror.sides import Clusters, Stored, connected, for_all, refusal, time_text
+from holdfast_cli.output import bytes_field, bytes_text, print_table
+
+SILENT_S: Final = 3.0
+"""A mirror that has applied no page for so long does not hear its source."""
+FENCE_S: Final = 15.0
+PROMOTE_S: Final = 60.0
+
+
+@dataclass
+class _Mirror:
+    """A namespace that is to take writes.
+
+    Attributes:
+        found: as it was at the start.
+        source: None: it does not answer, or is not known.
+    """
+
+    here: Side
+    found: Namespace
+    stored: Stored | None
+    source: Side | None = None
+    is_drained: bool = False
+    is_fenced: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.here.namespace
+
+    @property
+    def is_following(self) -> bool:
+        return self.found.mirror.role == Role.ROLE_FOLLOWING
+
+
+async def promote(
+    options: Options, names: tuple[str, ...], source: str | None, *, planned: bool, force: bool
+) -> list[dict[str, Any]]:
+    """Returns a row of JSON output for each namespace."""
+    async with connected(options) as clusters:
+        mirrors = await for_all(
+            _checked(clusters, name, source, planned=planned, force=force) for name in names
+        )
+        if planned:
+            await _hand_over([each for each in mirrors if each.is_following])
+        return await for_all(_promote(clusters, each, force=force) for each in mirrors)
+
+
+# ---- checks ----
+
+
+async def _checked(
+    clusters: Clusters, name: str, given: str | None, *, planned: bool, force: bool
+) -> _Mirror:
+    """Raises CommandError."""
+    here, began = clusters.here(name), time.monotonic()
+    found = await here.describe()
+    if found is None or not found.mirror.role:
+        raise refusal(
+            f"{name} is no mirror in this cluster: run the command against the cluster that has the copy"
+        )
+    if found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
+        if not force:
+            raise refusal(
+                f"{name} here is the source of {found.mirror.peer}, and no mirror. If that one was promoted,"
+                " the way back is `holdfast mirror reverse`. If it is lost, or was not promoted, add --force"
+            )
+        return _Mirror(here, found, None)
+    mirror = _Mirror(here, found, await clusters.job(name))
+    if mirror.is_following and not force and lag_s(await here.status()) is None:
+        raise refusal(
+            f"the first copy of {name} is not complete, so keys are missing. To accept that, add --force"
+        )
+    failure = await _reach_source(clusters, mirror, given)
+    if mirror.is_following and planned:
+        await _check_handover(mirror, failure)
+    elif mirror.is_following and not force:
+        await _check_lost(mirror, failure, began)
+    return mirror
+
+
+async def _reach_source(clusters: Clusters, mirror: _Mirror, given: str | None) -> Exception | None:
+    """Returns why it cannot be reached."""
+    if mirror.stored is None:
+        return LookupError("the mirror has no job, so its source is not known")
+    settings = mirror.stored.settings
+    try:
+        source = await clusters.source(given or settings.source, mirror.name)
+    except (HoldfastError, click.UsageError) as problem:
+        return problem
+    if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror.here):
+        return LookupError(
+            f"{given or settings.source} is cluster {source.peer}, not {mirror.found.mirror.peer}"
+        )
+    mirror.source = source
+    return None
+
+
+async def _check_lost(mirror: _Mirror, failure: Exception | None, began: float) -> None:
+    peer = mirror.found.mirror.peer
+    advice = (
+        "For a handover without loss add --planned. To give up the writes that have not arrived, add --force"
+    )
+    if failure is None:
+        raise refusal(f"the source of {mirror.name}, {peer}, is alive. {advice}")
+    if not (isinstance(failure, HoldfastError) and retry.may_pass(failure.reason)):
+        raise refusal(
+            f"cannot tell whether the source of {mirror.name} is alive: {str(failure).rstrip('.')}. Name it"
+            " with --from, or add --force if you know that it is lost"
+        )
+    await asyncio.sleep(began + SILENT_S + 0.5 - time.monotonic())
+    if min(each.age_ms for each in (await mirror.here.status()).ranges) < 1000 * SILENT_S:
+        raise refusal(
+            f"the source of {mirror.name}, {peer}, is alive: this command cannot reach it, but a worker does."
+            f" {advice}"
+        )
+
+
+async def _check_handover(mirror: _Mirror, failure: Exception | None) -> None:
+    if mirror.source is None or mirror.stored is None:
+        raise refusal(
+            f"--planned needs the source of {mirror.name}: {failure}. If it is lost, leave --planned out"
+        )
+    settings, theirs = mirror.stored.settings, await mirror.source.describe()
+    is_same = mirror.source.incarnation == settings.incarnation and consumer_in(theirs, settings)
+    if theirs is None or not is_same or mirror.found.mirror.is_broken:
+        raise refusal(
+            f"the mirror of {mirror.name} cannot catch up, because one side was restored, recovered or"
+            " created again, or its queue was dropped: see `holdfast mirror status`"
+        )
+    if theirs.mirror.role == Role.ROLE_SUPERSEDED and theirs.mirror.peer != settings.successor:
+        raise refusal(f"the source of {mirror.name} already has the successor {theirs.mirror.peer}")
+
+
+# ---- steps ----
+
+
+async def _hand_over(mirrors: list[_Mirror]) -> None:
+    """The first round keeps the time without writes short."""
+    await for_all(map(_drain, mirrors))
+    try:
+        await for_all(map(_fence, mirrors))
+        await for_all(map(_drain, mirrors))
+    except HoldfastError as problem:
+        names = " ".join(each.name for each in mirrors)
+        raise CommandError(
+            f"the handover is not complete, and the source may refuse writes: {problem}. Run this command"
+            f" again. To give up, run `holdfast mirror promote {names} --force` against the source",
+            EXIT_UNKNOWN,
+        ) from None
+    for each in mirrors:
+        each.is_drained = each.is_fenced = True
+
+
+async def _drain(mirror: _Mirror) -> None:
+    assert mirror.source is not None, "it was checked"
+    assert mirror.stored is not None, "it was checked"
+    pace = Pace.of(await mirror.source.describe() or mirror.found)
+    await Pages(mirror.source, mirror.here, mirror.stored.settings.pinned).drain(pace)
+
+
+async def _fence(mirror: _Mirror) -> None:
+    assert mirror.source is not None, "it was checked"
+    assert mirror.stored is not None, "it was checked"
+    await mirror.source.mirrors("SetSuccessor", peer=mirror.stored.settings.successor, timeout_s=FENCE_S)
+
+
+async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[str, Any]:
+    here, stored = mirror.here, mirror.stored
+    if mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
+        return _row(mirror, await here.mirrors("SetSuccessor", peer="", timeout_s=FENCE_S))
+    if stored and mirror.source and not mirror.is_fenced:
+        with suppress(HoldfastError):
+            mirror.is_fenced = not await fence_old_primary(mirror.source, here, stored.settings)
+    wait_ms = stored.settings.fence_after_ms if stored and not mirror.is_fenced else 0
+    try:
+        status = await here.mirrors(
+            "Promote", incomplete=force, wait_ms=wait_ms, timeout_s=PROMOTE_S + 2 * wait_ms / 1000
+        )
+    except HoldfastError as problem:
+        advice = "It may refuse writes until you run this command again"
+        raise CommandError(
+            f"the promotion of {mirror.name} is not complete: {problem}. {advice}", EXIT_UNKNOWN
+        ) from None
+    if stored is not None:
+        mirror.is_drained |= stored.settings.drained
+        mirror.is_fenced |= stored.entry.phase == "done"
+        if stored.entry.phase != "done":  # a stopped or paused job must start again, to tell the old primary
+            settings = asdict(replace(stored.settings, drained=mirror.is_drained))
+            try:
+                await clusters.jobs.change(stored.entry.job, settings=settings, paused=False)
+            except HoldfastError as problem:
+                note(f"warning: job {stored.entry.job.path} is not restarted: {problem}")
+    return _row(mirror, status)
+
+
+# ---- output ----
+
+
+def _row(mirror: _Mirror, status: MirrorsStatusResponse) -> dict[str, Any]:
+    def bound(name: str, place: bytes) -> dict[str, Any]:
+        return {name: place.hex()} if mirror.found.hashed else bytes_field(name, place)
+
+    def until(time_ms: int) -> dict[str, Any]:
+        return {"complete_until_ms": time_ms or None, "complete_until": time_text(time_ms)}
+
+    is_reopened = mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}
+    ranges = () if is_reopened else status.ranges
+    return {
+        "namespace": mirror.name,
+        **until(min((each.complete_ms for each in ranges), default=0)),
+        "lossless": mirror.is_drained,
+        "source_fenced": mirror.is_fenced,
+        "ranges": [
+            {
+                **bound("start", each.places.start),
+                **bound("end", each.places.end),
+                **until(each.complete_ms),
+                "keys": each.keys,
+            }
+            for each in ranges
+        ],
+    }
+
+
+def show(rows: list[dict[str, Any]]) -> None:
+    """Prints them for people."""
+
+    def bound(span: dict[str, Any], name: str) -> str:
+        return bytes_text(span[name].encode()) if name in span else f"base64:{span[f'{name}_b64']}"
+
+    cells = [
+        (
+            row["namespace"],
+            bound(span, "start"),
+            bound(span, "end"),
+            span["keys"],
+            span["complete_until"] or "not copied",
+        )
+        for row in rows
+        for span in row["ranges"]
+    ]
+    if cells:
+        print_table(("NAMESPACE", "FROM", "TO", "KEYS", "COMPLETE UNTIL"), cells)
+    for row in rows:
+        note(f"{row['namespace']} accepts writes. {_outcome(row)}")
+
+
+def _outcome(row: dict[str, Any]) -> str:
+    if not row["ranges"]:
+        return "Make sure that the other cluster accepts none."
+    if row["lossless"]:
+        return "No write was lost, and the old primary refuses writes."
+    kept = f"It has every write that the source acknowledged before {row['complete_until']}."
+    fence = "refuses writes" if row["source_fenced"] else "is NOT fenced yet: keep clients away from it"
+    return f"{kept if row['complete_until'] else 'Its first copy was not complete.'} The old primary {fence}."

@@ -1,0 +1,124 @@
+"""Saves the keys of a namespace that a copy of another cluster will replace.
+
+The namespace refuses writes by then, so the list is complete. The file is durable before a key changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, TextIO
+
+from holdfast.types import EventKind, Item
+from holdfast_worker.mirror.side import Side
+
+from holdfast_cli.commands import CommandError
+from holdfast_cli.output import bytes_field, json_line
+
+PAGES_AT_A_TIME: Final = 16
+NOTHING: Final = {"overwritten": 0, "deleted": 0, "unmirrored": 0, "file": None}
+
+
+async def save(
+    here: Side, source: Side, consumer: str | None, folder: Path, show: Callable[[int], None]
+) -> dict[str, Any]:
+    """Returns the counts and the file's name. Raises CommandError, HoldfastError.
+
+    consumer: the one here through which the source has followed. None: any key may be unmirrored.
+    show: is told how many keys are compared.
+    """
+    queued = None if consumer is None else await _queued(here, consumer)
+    try:
+        path, file = _new_file(folder, here.namespace)
+        with file:
+            comparison = _Comparison(source, queued, file)
+            await comparison.run(here, show)
+            file.flush()
+            os.fsync(file.fileno())
+        if not comparison.counts:
+            path.unlink()
+            return dict(NOTHING)
+        _sync(folder)
+    except OSError as problem:
+        if problem.errno is None:  # some errors of the SDK are also of this type
+            raise
+        raise CommandError(
+            f"cannot save the old values in {folder}: {problem.strerror}. No key was changed, but namespace"
+            f" {here.namespace} refuses writes. Run the command again with another --save"
+        ) from None
+    return {**NOTHING, **comparison.counts, "file": str(path)}
+
+
+async def _queued(here: Side, consumer: str) -> dict[bytes, bool]:
+    """The keys whose last change the mirror has not confirmed, and whether that was a deletion."""
+    found: dict[bytes, bool] = {}
+    start = b""
+    while True:
+        page = await here.client.changes.take(consumer, start=start)
+        found.update((change.key, change.kind is EventKind.DELETED) for change in page.changes)
+        if not (start := page.next):
+            return found
+
+
+class _Comparison:
+    def __init__(self, source: Side, queued: dict[bytes, bool] | None, file: TextIO) -> None:
+        self._source, self._queued, self._file = source, queued, file
+        self.counts: Counter[str] = Counter()
+
+    async def run(self, here: Side, show: Callable[[int], None]) -> None:
+        waiting: list[asyncio.Task[None]] = []
+        cursor, done = b"", 0
+        try:
+            while True:
+                page = await here.client.scan_page(limit=1000, from_=cursor)
+                waiting.append(asyncio.create_task(self._compare(list(page.items))))
+                if len(waiting) >= PAGES_AT_A_TIME:
+                    await waiting.pop(0)
+                show(done := done + len(page.items))
+                if not (cursor := page.next):
+                    break
+            await asyncio.gather(*waiting)
+        finally:
+            for task in waiting:
+                task.cancel()
+            await asyncio.gather(*waiting, return_exceptions=True)
+        deleted = [key for key, is_deleted in (self._queued or {}).items() if is_deleted]
+        for first in range(0, len(deleted), 1000):
+            keys = deleted[first : first + 1000]
+            for key, theirs in zip(keys, await self._source.client.get_many(keys), strict=True):
+                if theirs:
+                    self._write(key, None, 0, "overwritten")
+
+    async def _compare(self, items: list[Item]) -> None:
+        readings = await self._source.client.get_many([item.key for item in items])
+        for item, theirs in zip(items, readings, strict=True):
+            if theirs.value != item.value:
+                self._write(item.key, item.value, item.ttl_ms, "overwritten" if theirs else "deleted")
+
+    def _write(self, key: bytes, value: bytes | None, ttl_ms: int, fate: str) -> None:
+        is_unmirrored = self._queued is None or key in self._queued
+        self.counts.update({fate: 1, "unmirrored": int(is_unmirrored)})
+        fields = {**bytes_field("key", key), **bytes_field("value", value), "ttl_ms": ttl_ms}
+        self._file.write(json_line({**fields, "fate": fate, "unmirrored": is_unmirrored}) + "\n")
+
+
+def _new_file(folder: Path, namespace: str) -> tuple[Path, TextIO]:
+    """It never replaces the file of an earlier run, which may be the only one that has some values."""
+    folder.mkdir(parents=True, exist_ok=True)
+    stem = f"{namespace}-replaced-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
+    taken = len(list(folder.glob(f"{stem}*")))
+    path = folder / f"{stem}{f'-{taken}' if taken else ''}.jsonl"
+    return path, os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8")
+
+
+def _sync(folder: Path) -> None:
+    if os.name == "posix":
+        held = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(held)
+        finally:
+            os.close(held)

@@ -1,0 +1,88 @@
+"""`holdfast mirror status`. The lag in seconds comes from the nodes, so it also grows without a worker."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from holdfast.errors import HoldfastError
+from holdfast.v1.placement_pb2 import Namespace
+from holdfast_worker.mirror.side import Role, lag_s
+
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.jobs import common
+from holdfast_cli.mirror.sides import Clusters, connected, for_all, time_text
+from holdfast_cli.output import print_table
+
+_STATES: Final = {
+    Role.ROLE_PROMOTING: "promoting",
+    Role.ROLE_PROMOTED: "promoted",
+    Role.ROLE_LEASED: "primary",
+    Role.ROLE_SUPERSEDED: "superseded",
+}
+
+
+async def collect(options: Options, names: tuple[str, ...], max_lag_s: float) -> list[dict[str, Any]]:
+    """A row of JSON output for each namespace. Default: all that have a part in a mirror."""
+    async with connected(options) as clusters:
+        listed = await clusters.here(options.namespace).call("Placement/ListNamespaces")
+        known = {each.name: each for each in listed.namespaces if each.mirror.role}
+        if not known or any(name not in known for name in names):
+            missing = ", ".join(name for name in names if name not in known)
+            what = f"{missing} is no mirror in this cluster" if missing else "this cluster has no mirror"
+            raise CommandError(f"{what}. Ask the cluster that has the copy, or run `holdfast mirror create`")
+        return await for_all(_row(clusters, known[name], max_lag_s) for name in names or sorted(known))
+
+
+async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> dict[str, Any]:
+    name, mirror = namespace.name, namespace.mirror
+    stored = await clusters.job(name)
+    entry = stored.entry if stored else None
+    details = entry.status.progress.details if entry and entry.status and entry.phase == "running" else {}
+    problem = details.get("problem") or (await common.problem_of(clusters.jobs, entry) if entry else "")
+    state, lag, complete_ms = _STATES.get(mirror.role, ""), None, None
+    if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTED}:
+        try:
+            status = await clusters.here(name).status()
+            lag, complete_ms = lag_s(status), min(each.complete_ms for each in status.ranges)
+        except HoldfastError as failure:
+            problem = problem or f"its lag is not known: {failure}"
+    if mirror.role == Role.ROLE_FOLLOWING:
+        state = entry.phase if entry else "detached"
+        if state == "running" and entry and entry.status:
+            state = "following" if entry.status.progress.doing == "following" else "copying"
+        if entry is None:
+            problem = "it has no job, and falls behind: repeat `holdfast mirror create`"
+        elif lag is not None and lag > max_lag_s:
+            problem = problem or f"it is more than {max_lag_s:g} s behind"
+    elif mirror.role == Role.ROLE_PROMOTING:
+        problem = f"it refuses writes until `holdfast mirror promote {name}` has ended"
+    elif mirror.role != Role.ROLE_PROMOTED:
+        problem = ""  # of a job from before this cluster became the source
+    is_following = mirror.role == Role.ROLE_FOLLOWING
+    return {
+        "namespace": name,
+        "state": state,
+        "source": stored.settings.source if stored and is_following else None,
+        "peer": mirror.peer,
+        "lag_s": lag if is_following else None,
+        "lag_keys": details.get("lag_keys") if is_following else None,
+        "complete_until_ms": complete_ms or None,
+        "complete_until": time_text(complete_ms),
+        "problem": problem or None,
+        "healthy": not problem and (not is_following or (state == "following" and lag is not None)),
+    }
+
+
+def show(rows: list[dict[str, Any]]) -> None:
+    """Prints them for people."""
+    columns = ("NAMESPACE", "STATE", "LAG", "KEYS BEHIND", "COMPLETE UNTIL", "OTHER CLUSTER")
+    cells = []
+    for row in rows:
+        lag = None if row["lag_s"] is None else f"{row['lag_s']:.2f} s"
+        cells.append(
+            (row["namespace"], row["state"], lag, row["lag_keys"], row["complete_until"], row["peer"])
+        )
+    print_table(columns, cells)
+    for row in rows:
+        if row["problem"]:
+            note(f"{row['namespace']}: {row['problem']}")

@@ -1,0 +1,214 @@
+"""The life of a mirror's job: it follows the source, and after a promotion tells it of its successor.
+
+Invariant: it follows only the consumer that `holdfast mirror create` made. A source that has lost its past
+stops the job, and the mirror keeps its keys until an operator says which side is right.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import placement_pb2, types_pb2
+
+from holdfast_worker.destinations import Cluster
+from holdfast_worker.mirror import policy
+from holdfast_worker.mirror.pages import Pace, Pages
+from holdfast_worker.mirror.side import Role, Settings, Side, consumer_in, lag_s
+from holdfast_worker.run import RetryError, Run, StoppedError
+
+CHECK_S: Final = 0.5
+CHECK_BEATS: Final = 3
+"""A check costs a log entry in each shard of the mirror, as a beat does."""
+TELL_S: Final = 0.25
+CONNECT_S: Final = 3.0
+RENEW_S: Final = 1.0
+RENEWALS: Final = 6
+"""In the time after which the source would refuse writes."""
+_PROMOTED: Final = (Role.ROLE_PROMOTING, Role.ROLE_PROMOTED)
+
+
+async def work(run: Run) -> None:
+    """See run.py."""
+    await _Job(run).work()
+
+
+class _Job:
+    def __init__(self, run: Run) -> None:
+        assert isinstance(run.destination, Cluster), "kinds.py says so"
+        self._run, self._destination = run, run.destination
+        self._settings, self._mirror = run.settings(Settings), Side(run.client)
+        self._name = f"{run.job.namespace} --from {self._settings.source}"
+        self._has_seen_consumer = False
+
+    async def work(self) -> None:
+        if await self._is_following():
+            try:
+                async with self._destination.connect(namespace=self._mirror.namespace) as client:
+                    await self._follow(Side(client))
+            except HoldfastError as problem:
+                if await self._is_following():
+                    raise RetryError(f"cannot follow {self._run.job.destination}: {problem}") from None
+        while why := await self._tell_of_successor():
+            self._run.report(
+                doing="waiting for the old primary",
+                done=None,
+                total=None,
+                lag_s=None,
+                details={"problem": why},
+            )
+            await asyncio.sleep(TELL_S)
+        self._run.report(doing="promoted", done=None, total=None, lag_s=None, details={})
+
+    # ---- following ----
+
+    async def _is_following(self) -> bool:
+        """False: it was promoted. Raises StoppedError if it is neither."""
+        found = await self._mirror.describe()
+        return self._follows(found.mirror if found else types_pb2.Mirror())
+
+    def _follows(self, mirror: types_pb2.Mirror) -> bool:
+        settings = self._settings
+        is_ours = (mirror.incarnation, mirror.consumer_id) == (settings.incarnation, settings.consumer_id)
+        if is_ours and mirror.role in _PROMOTED:
+            return False
+        if not is_ours or mirror.role != Role.ROLE_FOLLOWING:
+            raise StoppedError(
+                f"namespace {self._mirror.namespace} is no longer the mirror that this job was made for. To"
+                f" copy the source again: holdfast mirror create {self._name} --overwrite"
+            )
+        if mirror.is_broken:
+            raise StoppedError(
+                "this cluster was restored or recovered, so the mirror may lack changes that the source no"
+                f" longer queues. To copy the source again: holdfast mirror create {self._name} --overwrite"
+            )
+        return True
+
+    async def _follow(self, source: Side) -> None:
+        """Returns when the mirror is promoted."""
+        pages = Pages(source, self._mirror, self._settings.pinned, self._run.count)
+        pace = await self._check(source, pages)
+        while pace is not None:
+            tasks = [asyncio.create_task(self._watch(source, pages, pace))]
+            tasks += [
+                asyncio.create_task(pages.follow(pace)),
+                asyncio.create_task(self._renew(source, pages)),
+            ]
+            try:
+                ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                pace = ended.pop().result()
+            except HoldfastError:
+                await self._check(source, pages)  # names the cause, if an operator must act
+                raise
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _watch(self, source: Side, pages: Pages, pace: Pace) -> Pace | None:
+        """Returns the next pace."""
+        while (wanted := await self._check(source, pages)) == pace:  # noqa: ASYNC110 - nodes announce nothing
+            await asyncio.sleep(max(CHECK_S, CHECK_BEATS * pace.beat_s))
+        return wanted
+
+    async def _check(self, source: Side, pages: Pages) -> Pace | None:
+        """Compares both sides, copies the settings and reports. None: the mirror is promoted."""
+        theirs, ours = await source.describe(), await self._mirror.describe()
+        if not self._follows(ours.mirror if ours else types_pb2.Mirror()):
+            return None
+        consumer = self._checked_consumer(source, theirs)
+        assert ours is not None, "it follows"
+        assert theirs is not None, "it has the consumer"
+        pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), "")
+        status = None
+        try:
+            # A cluster without its placement leader counts no shards.
+            if theirs.shards and ours.shards and (changes := policy.differences(theirs, ours)):
+                await self._mirror.call("Placement/SetNamespace", name=ours.name, **changes)
+            status = await self._mirror.status()
+        except HoldfastError as failure:  # the other shards go on
+            problem = problem or f"this cluster does not answer for the whole namespace: {failure}"
+        figures, lag = consumer.figures, lag_s(status) if status else None
+        is_copying = bool(figures.copying_shards) or (status is not None and lag is None)
+        self._run.report(
+            doing="copying" if is_copying else "following",
+            done=_copied(theirs, figures) if is_copying else None,
+            total=theirs.keys if is_copying else None,
+            lag_s=lag,
+            details={"lag_keys": figures.keys + figures.uncopied_keys, "problem": problem},
+        )
+        return pace
+
+    def _checked_consumer(self, source: Side, found: placement_pb2.Namespace | None) -> types_pb2.Consumer:
+        """Raises StoppedError unless the source is the one that was copied, with all its changes."""
+        settings, namespace = self._settings, self._mirror.namespace
+        if source.cluster_id != settings.cluster_id:
+            cause = (
+                f"destination {self._run.job.destination} of this worker is cluster {source.cluster_id!r},"
+                f" not {settings.cluster_id!r}. If that is a mistake, correct it and resume the job"
+            )
+        elif source.incarnation != settings.incarnation:
+            cause = "the source was restored, recovered or created again, and may have lost keys"
+        elif found is None:
+            raise RetryError(f"the source has no namespace {namespace}, or gives this worker no right to it")
+        elif consumer := consumer_in(found, settings):
+            self._has_seen_consumer = True
+            return consumer
+        elif self._has_seen_consumer:  # a new connection tells whether the cluster is still the same
+            raise RetryError(f"the source no longer has the mirror's consumer {settings.consumer}")
+        else:
+            cause = (
+                f"the source has dropped the mirror's consumer {settings.consumer}, so changes are missing"
+            )
+        raise StoppedError(
+            f"{cause}. The mirror keeps its keys. If they are right: holdfast mirror promote {namespace}"
+            f" --force. If the source is right: holdfast mirror create {self._name} --overwrite"
+        )
+
+    async def _renew(self, source: Side, pages: Pages) -> None:
+        """Lets a source that fences itself go on. It never returns."""
+        settings, is_leased = self._settings, False
+        if not settings.fence_after_ms:
+            await asyncio.Event().wait()
+        while True:
+            await asyncio.sleep(settings.fence_after_ms / 1000 / RENEWALS if is_leased else TELL_S)
+            # A shard that is down must not hold up the others, and a source with a successor refuses both.
+            with suppress(HoldfastError):
+                if pages.complete_ms and not is_leased:
+                    lease = {"peer": settings.successor, "silence_ms": settings.fence_after_ms}
+                    await source.mirrors("SetSuccessor", **lease)
+                    is_leased = True
+                if is_leased:
+                    await source.mirrors("Renew", complete_ms=pages.complete_ms, timeout_s=RENEW_S)
+
+    # ---- after the promotion ----
+
+    async def _tell_of_successor(self) -> str:
+        """Makes the old primary refuse writes. Returns why that has to wait; empty: it is done."""
+        try:
+            namespace = self._mirror.namespace
+            async with self._destination.connect(namespace=namespace, timeout_s=CONNECT_S) as client:
+                return await fence_old_primary(Side(client), self._mirror, self._settings)
+        except HoldfastError as problem:
+            is_silent = problem.reason in {Reason.DEADLINE, Reason.STOPPED}
+            return f"the old primary {'does not answer' if is_silent else 'cannot be told'}: {problem}"
+
+
+async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> str:
+    """Returns why it cannot be fenced yet; empty: it needs nothing more. Raises HoldfastError."""
+    found = await source.describe()
+    if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror):
+        return f"the old primary's address now leads to cluster {source.peer}"
+    if found is None:
+        return f"the old primary has no namespace {source.namespace}, or gives no right to it"
+    role = found.mirror.role
+    # With a role but without the consumer, the way back has begun, and it may be the primary again.
+    if not role or (consumer_in(found, settings) and role != Role.ROLE_SUPERSEDED):
+        await source.mirrors("SetSuccessor", peer=settings.successor)
+    return ""
+
+
+def _copied(source: placement_pb2.Namespace, figures: types_pb2.QueueFigures) -> int:
+    return max(0, source.keys - figures.uncopied_keys)

@@ -1,0 +1,141 @@
+"""Takes pages of changes at the source, and applies them to the mirror.
+
+Invariants:
+- A page is confirmed only after the mirror has applied it.
+- The mirror ignores a page that is older than one it has applied. So any number of processes may do this at
+  the same time, and a planned promotion needs no worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared import retry
+from holdfast.changes import ChangePage, Consumer, Round
+from holdfast.errors import HoldfastError, Reason
+from holdfast.keys import KeyRange
+from holdfast.v1 import placement_pb2
+
+from holdfast_worker.mirror.side import Side
+
+RANGES_MAX: Final = 64
+PAGE_KEYS_MAX: Final = 1000
+PAGES_BYTES: Final = 8 << 20
+"""One page of each range, together. A page is in memory several times, and the next one is read ahead."""
+KEY_BYTES_MIN: Final = 512
+"""What a change costs in memory, however small it is."""
+APPLY_S: Final = 10.0
+PAUSE_MS_MAX: Final = 1000.0
+BEATS_KEPT: Final = 4096
+
+
+class Pace(NamedTuple):
+    """How a namespace is followed. Each page costs a log entry on both sides, so many shards go slower.
+
+    Attributes:
+        limit: changes in a page.
+        round_s: the shortest round of a range.
+        beat_s: how often the mirror is told that a range has not changed.
+    """
+
+    limit: int
+    round_s: float
+    beat_s: float
+
+    @classmethod
+    def of(cls, source: placement_pb2.Namespace) -> Pace:
+        """Sizes count in powers of two, so the pace seldom changes."""
+        shards = 1 << (max(source.shards, 1) - 1).bit_length()
+        key_bytes = 1 << (max(source.bytes // max(source.keys, 1), KEY_BYTES_MIN) - 1).bit_length()
+        limit = PAGES_BYTES // key_bytes // min(max(shards, 8), RANGES_MAX)
+        return cls(
+            max(1, min(limit, PAGE_KEYS_MAX)), min(max(shards / 128, 0.1), 0.2), min(shards / 128, 1.0)
+        )
+
+
+class Pages:
+    """See the module docstring.
+
+    Attributes:
+        complete_ms: the source's time of the latest page that the mirror has applied.
+        problems: why pages wait, by their first place.
+    """
+
+    def __init__(
+        self,
+        source: Side,
+        mirror: Side,
+        consumer: Consumer,
+        delivered: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        self._source, self._mirror, self._consumer, self._delivered = source, mirror, consumer, delivered
+        self.complete_ms = 0
+        self.problems: dict[bytes, str] = {}
+        self._clock_offset_ms = 0.0
+        self._beats: dict[KeyRange, float] = {}
+        self._rounds: dict[bytes, float] = {}
+
+    async def drain(self, pace: Pace) -> None:
+        """Applies all that the source has acknowledged before this call. Raises HoldfastError."""
+        await self._run(pace, self._apply, once=True)
+
+    async def follow(self, pace: Pace) -> None:
+        """Goes on until it is cancelled, and outlasts outages. Raises HoldfastError."""
+
+        async def handle(page: ChangePage) -> None:
+            if page.changes or page.is_copy or self._is_beat_due(page, pace.beat_s):
+                await self._insist(page)
+
+        async def rest(ended: Round) -> None:
+            start = ended.places.start
+            await asyncio.sleep(self._rounds.get(start, 0.0) + pace.round_s - time.monotonic())
+            self._rounds[start] = time.monotonic()
+
+        await self._run(pace, handle, on_round=rest)
+
+    async def _run(self, pace: Pace, handle: Callable[[ChangePage], Any], **how: Any) -> None:
+        self._set_clock((await self._mirror.status()).clock_ms)
+        # A Take that waits would add its wait to the age of reads.
+        await self._source.client.changes.follow(
+            self._consumer, handle, empty=True, parallel=RANGES_MAX, limit=pace.limit, wait_s=0.01, **how
+        )
+
+    def _is_beat_due(self, page: ChangePage, beat_s: float) -> bool:
+        places = KeyRange(page.start, page.places.end)
+        if page.asked_at < self._beats.get(places, -beat_s) + beat_s:
+            return False
+        if len(self._beats) >= BEATS_KEPT:
+            self._beats.clear()
+        self._beats[places] = page.asked_at
+        return True
+
+    async def _insist(self, page: ChangePage) -> None:
+        """Waits for a shard that is down or full. Other ranges go on, and their deletions may make room."""
+        try:
+            for attempt in count(1):
+                try:
+                    return await self._apply(page)
+                except HoldfastError as problem:
+                    if not (retry.may_pass(problem.reason) or problem.reason is Reason.OUT_OF_SPACE):
+                        raise
+                    self.problems[page.start] = f"this cluster does not accept changes: {problem}"
+                await asyncio.sleep(retry.backoff_ms(attempt, random.random(), PAUSE_MS_MAX) / 1000)
+        finally:
+            self.problems.pop(page.start, None)
+
+    async def _apply(self, page: ChangePage) -> None:
+        asked_ms = int(1000 * page.asked_at + self._clock_offset_ms)
+        fields = {"page": page.message, "from": page.start, "asked_ms": asked_ms}
+        answer = await self._mirror.mirrors("Apply", timeout_s=APPLY_S, at=page.places.start, **fields)
+        self._set_clock(answer.clock_ms)
+        self.complete_ms = max(self.complete_ms, page.complete_ms)
+        self._delivered(len(page.changes))
+
+    def _set_clock(self, clock_ms: int) -> None:
+        """The mirror has read its clock before now, so times that are derived from it are never too late."""
+        self._clock_offset_ms = clock_ms - 1000 * time.monotonic()
