@@ -1,0 +1,83 @@
+"""Bugs where the changes of a job land. The simulator has neither a mirror nor a real database.
+
+property/mirror_runs.py and property/write_behind_runs.py find them.
+"""
+
+from __future__ import annotations
+
+from tests.planted.planting import Bug, Edit
+
+_STEPS = "holdfast_node.cache.mirror.steps"
+_MIRROR = "docs/design/mirror.md"
+
+MIRROR_BUGS = (
+    Bug(
+        "page-not-fenced",
+        "A page changes the keys of a range that has had a later page.",
+        _MIRROR,
+        "A frozen worker applies its page after its successor has applied a newer one.",
+        (Edit(_STEPS, "progress.revision > revision:", "progress.revision > revision + 2**63:"),),
+    ),
+    Bug(
+        "fence-goes-back",
+        "A late page changes no key, but lowers the revision that its range has reached.",
+        _MIRROR,
+        "A late page is applied twice, or two late pages follow each other.",
+        (
+            Edit(
+                "holdfast_node.cache.keyspace.mirror_state",
+                "Progress(*map(max, page, before or page))",
+                "Progress(*map(max, page, page))",
+            ),
+        ),
+    ),
+    Bug(
+        "fence-not-in-snapshot",
+        "A state that is restored from a snapshot has the times of its ranges, but not their revisions.",
+        _MIRROR,
+        "A late page reaches a replica that has started from a snapshot.",
+        (
+            Edit(
+                "holdfast_node.cache.encoding.snapshot",
+                "Progress(each.revision,",
+                "Progress(0 * each.revision,",
+            ),
+        ),
+    ),
+    Bug(
+        "copy-keeps-deleted-keys",
+        "The page of a copy leaves the keys of its range that it does not name.",
+        _MIRROR,
+        "A queue starts over and drops a deletion.",
+        (Edit(_STEPS, "if key not in named)", "if key not in named and not held)"),),
+    ),
+    Bug(
+        "page-after-promotion",
+        "A shard applies a page whatever its own role is.",
+        _MIRROR,
+        "A frozen worker applies its page after the promotion.",
+        (Edit(_STEPS, "        return _DISAGREES\n", "        _DISAGREES.error and None\n"),),
+    ),
+    Bug(
+        "keys-not-renumbered",
+        "A promotion raises the revision of the shard, but not those of its keys.",
+        _MIRROR,
+        "A promotion. The fencing token of a lock that the source has granted beats that of a mirrored one.",
+        (Edit(_STEPS, "        if before < revision:\n", "        if before < min(0, revision):\n"),),
+    ),
+)
+WRITE_BEHIND_BUGS = (
+    Bug(
+        "position-not-fenced",
+        "A worker stores its rows even if the position row is not the one that it has claimed.",
+        "docs/guide/write-behind.md",
+        "A frozen worker stores its page after its successor has stored a newer one.",
+        (
+            Edit(
+                "holdfast_worker.write_behind.table",
+                "if not connection.execute(self._advance, step).rowcount:",
+                "if connection.execute(self._advance, step).rowcount < 0:",
+            ),
+        ),
+    ),
+)
