@@ -16,6 +16,20 @@ $ holdfast job list
 $ holdfast job pause orders
 $ holdfast job resume orders
 """
+LIST_EXAMPLES = """
+# The jobs of all namespaces
+$ holdfast job list
+
+# Those of one, for a script
+$ holdfast job list -n shop -o json
+"""
+DELETE_EXAMPLES = """
+# Only if it has delivered all changes
+$ holdfast job delete orders
+
+# Discard those that it has not
+$ holdfast job delete orders --confirm orders
+"""
 
 
 def register(root: click.Group) -> None:
@@ -25,13 +39,11 @@ def register(root: click.Group) -> None:
     Each kind of job has its own command that creates one. NAME may be written NAMESPACE/NAME.
     """
     group = noun(root, "job", text, EXAMPLES)
-    verb(group, "list", "$ holdfast job list\n$ holdfast job list -n shop -o json")(list_jobs)
-    verb(group, "show", "$ holdfast job show orders")(show)
-    verb(group, "pause", "$ holdfast job pause orders")(pause)
-    verb(group, "resume", "$ holdfast job resume orders")(resume)
-    verb(group, "delete", "$ holdfast job delete orders\n$ holdfast job delete orders --confirm orders")(
-        delete
-    )
+    verb(group, "list", LIST_EXAMPLES)(list_jobs)
+    verb(group, "show", "# Why does it not work?\n$ holdfast job show orders")(show)
+    verb(group, "pause", "# Before its table is changed\n$ holdfast job pause orders")(pause)
+    verb(group, "resume", "# The job of namespace shop\n$ holdfast job resume shop/orders")(resume)
+    verb(group, "delete", DELETE_EXAMPLES)(delete)
 
 
 def _job_options(function: Function) -> Function:
