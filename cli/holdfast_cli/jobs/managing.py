@@ -19,7 +19,7 @@ from holdfast_worker.store import Entry, Jobs
 from holdfast_cli import confirmation
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.data.client import open_client
-from holdfast_cli.jobs import common
+from holdfast_cli.jobs import tracking
 from holdfast_cli.output import age_text, count_text, print_json, print_table
 
 DRAIN_S: Final = 3.0
@@ -44,7 +44,7 @@ async def list_jobs(options: Options, namespace: str | None) -> None:
             await jobs.workers(),
             await jobs.backlogs(),
         )
-    problems = [common.explain(entry, workers) for entry in entries]
+    problems = [tracking.explain(entry, workers) for entry in entries]
     queues = [backlogs.get((entry.job.namespace, entry.job.consumer)) for entry in entries]
     if options.is_json:
         documents = list(map(_fields, entries, problems, queues))
@@ -66,8 +66,8 @@ async def list_jobs(options: Options, namespace: str | None) -> None:
 
 async def show(options: Options, name: str) -> None:
     async with _open(options) as jobs:
-        entry = await common.find(jobs, name)
-        job, problem = entry.job, await common.problem_of(jobs, entry)
+        entry = await tracking.find(jobs, name)
+        job, problem = entry.job, await tracking.problem_of(jobs, entry)
         backlog = (await jobs.backlogs()).get((job.namespace, job.consumer))
     if options.is_json:
         print_json(_fields(entry, problem, backlog))
@@ -87,7 +87,7 @@ async def show(options: Options, name: str) -> None:
 
 async def pause(options: Options, name: str, wait_s: float) -> None:
     async with _open(options) as jobs:
-        job = _unfinished(await common.find(jobs, name)).job
+        job = _unfinished(await tracking.find(jobs, name)).job
         options.note_cluster()
         entry = await _pause(jobs, job, wait_s)
     if entry.holder:
@@ -101,12 +101,12 @@ async def pause(options: Options, name: str, wait_s: float) -> None:
 
 async def resume(options: Options, name: str) -> None:
     async with _open(options) as jobs:
-        entry = _unfinished(await common.find(jobs, name))
+        entry = _unfinished(await tracking.find(jobs, name))
         options.note_cluster()
         if entry.job.paused or entry.phase == "stopped":
             await jobs.change(entry.job, paused=False)
-        entry = await common.settled(jobs, entry.job)
-        problem = await common.problem_of(jobs, entry)
+        entry = await tracking.settled(jobs, entry.job)
+        problem = await tracking.problem_of(jobs, entry)
     if entry.phase == "stopped":
         raise CommandError(f"job {entry.job.path} has stopped again: {_plain(problem)}")
     _print_outcome(options, entry, problem, f"is {entry.phase}" + (f": {problem}" if problem else ""))
@@ -115,7 +115,7 @@ async def resume(options: Options, name: str) -> None:
 async def delete(options: Options, name: str, confirm: str | None) -> None:
     """Drops the consumer first: a queue without a job would fill up, and stop writes."""
     async with _open(options) as jobs:
-        entry = await common.find(jobs, name)
+        entry = await tracking.find(jobs, name)
         job = entry.job
         if confirm not in {None, job.name, job.path}:
             raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was deleted")
@@ -185,13 +185,13 @@ def _unfinished(entry: Entry) -> Entry:
 
 def _print_outcome(options: Options, entry: Entry, problem: str, text: str) -> None:
     if options.is_json:
-        print_json(common.fields_of(entry, problem))
+        print_json(tracking.fields_of(entry, problem))
     else:
         click.echo(_plain(f"job {entry.job.path} {text}"))
 
 
 def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, Any]:
-    return common.fields_of(entry, problem) | {"queue": backlog._asdict() if backlog else None}
+    return tracking.fields_of(entry, problem) | {"queue": backlog._asdict() if backlog else None}
 
 
 def _row(entry: Entry, backlog: Backlog | None) -> list[str]:

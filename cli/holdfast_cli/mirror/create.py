@@ -21,7 +21,7 @@ from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in,
 from holdfast_worker.records import DEFAULT_DESTINATION, Job
 
 from holdfast_cli.commands import CommandError, Options, note
-from holdfast_cli.jobs import common
+from holdfast_cli.jobs import tracking
 from holdfast_cli.mirror import replaced
 from holdfast_cli.mirror.sides import Clusters, Stored, check_level, connected, for_all, refusal
 from holdfast_cli.output import count_text
@@ -119,7 +119,7 @@ async def create(options: Options, names: tuple[str, ...], asked: Asked) -> list
 
 def _destination(options: Options, asked: Asked) -> str:
     try:
-        return common.destination_name(options, asked.destination or asked.source, "cluster")
+        return tracking.destination_name(options, asked.destination or asked.source, "cluster")
     except click.UsageError:  # only the worker of `holdfast dev` takes an address
         if asked.destination:
             raise
@@ -301,12 +301,12 @@ async def _wait_for_copy(clusters: Clusters, job: Job) -> None:
             if progress and not progress.details.get("problem"):
                 done, total, worked_at = progress.done or 0, progress.total or 0, time.monotonic()
                 display.show(done, total, f"{100 * done // max(total, 1)} % of {count_text(total, 'key')}")
-            patience_s = common.START_S if entry.phase == "waiting" else STALLED_S
+            patience_s = tracking.START_S if entry.phase == "waiting" else STALLED_S
             if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + patience_s:
                 why = (
                     progress.details.get("problem")
                     if progress
-                    else await common.problem_of(clusters.jobs, entry)
+                    else await tracking.problem_of(clusters.jobs, entry)
                 )
                 raise CommandError(
                     f"{name} is a mirror, but is not being copied. Its job is {entry.phase}:"

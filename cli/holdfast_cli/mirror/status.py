@@ -9,7 +9,7 @@ from holdfast.v1.placement_pb2 import Namespace
 from holdfast_worker.mirror.side import Role, lag_s
 
 from holdfast_cli.commands import CommandError, Options, note
-from holdfast_cli.jobs import common
+from holdfast_cli.jobs import tracking
 from holdfast_cli.mirror.sides import Clusters, connected, for_all, time_text
 from holdfast_cli.output import print_table
 
@@ -38,7 +38,7 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
     stored = await clusters.job(name)
     entry = stored.entry if stored else None
     details = entry.status.progress.details if entry and entry.status and entry.phase == "running" else {}
-    problem = details.get("problem") or (await common.problem_of(clusters.jobs, entry) if entry else "")
+    problem = details.get("problem") or (await tracking.problem_of(clusters.jobs, entry) if entry else "")
     state, lag, complete_ms = _STATES.get(mirror.role, ""), None, None
     if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTED}:
         try:

@@ -20,7 +20,7 @@ from rich.progress import MofNCompleteColumn, Progress
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
 from holdfast_cli.confirmation import is_interactive
 from holdfast_cli.data.client import open_client
-from holdfast_cli.jobs import common
+from holdfast_cli.jobs import tracking
 from holdfast_cli.output import bytes_text, count_text, parse_bytes
 
 CONSUMER_NAME_MAX: Final = 64
@@ -59,7 +59,7 @@ class Outcome(NamedTuple):
 async def create(options: Options, request: Request) -> Outcome:
     """Raises click.ClickException, HoldfastError."""
     wanted, prefix = _mapping_of(request), parse_bytes(request.prefix)
-    destination = common.destination_name(options, request.destination, "database")
+    destination = tracking.destination_name(options, request.destination, "database")
     job = Job(namespace=request.namespace, name=request.name, kind=KIND, destination=destination)
     store.check(job)
     name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
@@ -78,11 +78,11 @@ async def create(options: Options, request: Request) -> Outcome:
         )  # fmt: skip
         entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
         if not request.no_wait:
-            entry = await common.settled(jobs, entry.job)
+            entry = await tracking.settled(jobs, entry.job)
             if entry.phase in {"retrying", "stopped"} and not await jobs.state(job):
                 await jobs.delete(job)
                 await client.changes.drop(name, discard=True)
-                raise CommandError(f"{await common.problem_of(jobs, entry)}. No job was created")
+                raise CommandError(f"{await tracking.problem_of(jobs, entry)}. No job was created")
         return await _outcome(jobs, entry, waits=not request.no_wait)
 
 
@@ -125,8 +125,8 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,
         )  # fmt: skip
         entry = await jobs.change(job, settings=_plain(settings), paused=False)
-        if waits and (entry := await common.settled(jobs, job)).phase in {"retrying", "stopped"}:
-            problem = await common.problem_of(jobs, entry)
+        if waits and (entry := await tracking.settled(jobs, job)).phase in {"retrying", "stopped"}:
+            problem = await tracking.problem_of(jobs, entry)
             raise CommandError(f"the decision is saved, but job {job.path} is {entry.phase}: {problem}")
         return await _outcome(jobs, entry, waits=waits)
 
@@ -146,7 +146,7 @@ def _confirm_deletion(job: Job, settings: Settings, consumer: Consumer | None, c
 async def find(options: Options, name: str) -> Job:
     """Raises CommandError."""
     async with open_client(options, options.namespace) as client:
-        return (await common.find(Jobs(client), name, kind=KIND)).job
+        return (await tracking.find(Jobs(client), name, kind=KIND)).job
 
 
 def _plain(settings: Settings) -> dict[str, Any]:
@@ -160,9 +160,9 @@ async def _outcome(jobs: Jobs, entry: Entry, *, waits: bool) -> Outcome:
     keys = f"the keys at {bytes_text(bytes.fromhex(settings.prefix))}" if settings.prefix else "all keys"
     stores = "stores" if entry.phase == "running" else "will store"
     text = f"job {entry.job.path} {stores} {keys} in table {settings.mapping.label}"
-    if problem := await common.problem_of(jobs, entry):
+    if problem := await tracking.problem_of(jobs, entry):
         note(f"warning: job {entry.job.path} is {entry.phase}, so writes are only queued: {problem}")
-    return Outcome(common.fields_of(entry, problem), text)
+    return Outcome(tracking.fields_of(entry, problem), text)
 
 
 async def _copied(jobs: Jobs, job: Job) -> Entry:
@@ -178,11 +178,11 @@ async def _copied(jobs: Jobs, job: Job) -> Entry:
                 bar.update(task, completed=progress.done, total=progress.total)
                 if not is_terminal:
                     note(f"copied {progress.done} of about {progress.total} keys")
-            if (problem := await common.problem_of(jobs, entry)) not in ("", said):
+            if (problem := await tracking.problem_of(jobs, entry)) not in ("", said):
                 note(f"the copy waits: {problem}")
             said = problem
     if entry is None or entry.phase != "running":
-        why = f"is {entry.phase}: {await common.problem_of(jobs, entry)}" if entry else "was deleted"
+        why = f"is {entry.phase}: {await tracking.problem_of(jobs, entry)}" if entry else "was deleted"
         raise CommandError(f"the copy has not ended, as job {job.path} {why}".removesuffix(": "))
     copied = count_text((await jobs.state(job)).get("copied", 0), "key")
     note(f"the copy has ended after {copied}; `holdfast write-behind refused {job.path}` lists any refusals")

@@ -11,7 +11,7 @@ from holdfast_worker.store import Entry, Jobs
 
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.data.client import open_client
-from holdfast_cli.jobs import common
+from holdfast_cli.jobs import tracking
 from holdfast_cli.write_behind import jobs
 
 RETRY_S: Final = 300.0
@@ -51,7 +51,7 @@ async def retry(options: Options, name: str) -> dict[str, int]:
     async with open_client(options, job.namespace) as client:
         store = Jobs(client)
         await store.change(job)
-        entry: Entry | None = await common.started(store, job)
+        entry: Entry | None = await tracking.started(store, job)
         if entry and entry.phase == "running":
             entry = await store.wait(job, lambda now: now.phase != "running" or bool(_counts(now)), RETRY_S)
     if entry is None or entry.phase != "running" or not _counts(entry):

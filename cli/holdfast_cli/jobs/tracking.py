@@ -1,11 +1,11 @@
-"""What the commands of each kind of job share. A command that creates one does this:
+"""Finds a job, waits for its start, and says why it does not work. A command that creates one does this:
 
 async with open_client(options, namespace) as client:
-    job = Job(..., destination=common.destination_name(options, destination, "database"))
+    job = Job(..., destination=tracking.destination_name(options, destination, "database"))
     store.check(job)
     ...  # create its consumer
     await Jobs(client).create(job)
-    entry = await common.started(Jobs(client), job)
+    entry = await tracking.started(Jobs(client), job)
 """
 
 from __future__ import annotations
