@@ -215,15 +215,17 @@ def test_a_refused_change_is_set_aside_until_it_is_tried_again(cluster, consume)
 def test_unconfirmed_changes_are_dropped_only_on_request(cluster, consume):
     """Afterwards the consumer is told that it is gone, also if another one has its name."""
     command(cluster, "namespace create dropped")
-    consumer = consume("dropped")
-    consumer.put("k")
+    consumer = consume("dropped", stores=True)
+    revision = consumer.put("k")
     page = consumer.page()
     delete = placement_pb2.DeleteNamespaceRequest(name="dropped", confirm="dropped")
 
     assert "has consumers" in refusal(lambda: consumer.placement.DeleteNamespace(delete, **WAITING))[1]
     assert "unconfirmed changes" in refusal(lambda: consumer.set(drop_consumer="c"))[1]
     assert refusal(lambda: consumer.page(incarnation=page.incarnation + 1))[0] is Reason.BAD_TOKEN
-    consumer.set(drop_consumer="c", discard_changes=True, set_consumer={"name": "c"})
+    consumer.set(drop_consumer="c", discard_changes=True, set_consumer={"name": "c", "stores": True})
+    assert refusal(consumer.wait("k", revision).result)[0] is Reason.UNKNOWN_CONSUMER
+    consumer.wait("k").result()
     assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
     assert refusal(lambda: consumer.confirm([page]))[0] is Reason.UNKNOWN_CONSUMER
     assert not consumer.set(drop_consumer="c").namespace.consumers
@@ -274,3 +276,20 @@ def test_a_restore_keeps_the_consumer_and_tells_it(cluster, consume, tmp_path):
     assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
     command(cluster, f"{restore} --as beside")
     assert not command(cluster, "namespace show beside")["consumers"]
+
+
+def test_a_creation_does_not_succeed_while_a_shard_lacks_the_queue(cluster, consume):
+    """That shard could acknowledge writes before it learns of the consumer."""
+    command(cluster, "namespace create partial --hashed --shards 3 --replicas 1")
+    consumer = consume("partial")
+    request = placement_pb2.SetNamespaceRequest(name="partial", set_consumer={"name": "second"})
+    cluster.nodes[1].kill()
+
+    def fails():
+        failure = consumer.placement.SetNamespace.future(request, timeout=2).exception()
+        assert failure is not None
+        return "some shards may not keep its changes" in failure.details()
+
+    eventually(fails, "a leader of the placement group")
+    cluster.start()
+    assert len(consumer.set(set_consumer={"name": "second"}).namespace.consumers) == 2

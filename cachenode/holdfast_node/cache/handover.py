@@ -69,6 +69,11 @@ def joined(
                     queue.copy_revision = whole.revision = whole.revision + 1
             else:  # no earlier page was of its keys
                 queue.copy_revision = whole.revision
+    for number, queue in whole.queues.items():  # a higher one would be after writes that another source has
+        firsts = [
+            each.queues[number].first_revision if number in each.queues else each.revision for each in spaces
+        ]
+        queue.first_revision = min(firsts)
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,

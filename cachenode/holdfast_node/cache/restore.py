@@ -36,6 +36,7 @@ def apply(space: Keyspace, keys: RestoredKeys) -> None:
         )
     for queue in space.queues.values():
         queue.copy_again(space.revision)
+        queue.first_revision = space.revision
     # The slice grows with the keys, or they would be evicted although their namespace has room.
     sizes = map(max, space.policy.slice, space.used())
     space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.buckets.byte_count))
@@ -52,6 +53,7 @@ def copy_steps(old: Keyspace, new: Keyspace, start: bytes, end: bytes, revision:
     for number, queue in old.queues.items():  # a write may be all that is left of an evicted key
         new.queues[number] = queue.cut(KeyRange(start, end))
         new.queues[number].copy_again(revision)
+        new.queues[number].first_revision = revision
     packed, items = revision.to_bytes(8, "little"), old.buckets.items(start, end)
     while some := list(islice(items, STEP_KEYS)):
         new.buckets.append([key for key, _ in some], [record[:1] + packed + record[9:] for _, record in some])

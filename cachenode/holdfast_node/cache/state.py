@@ -176,6 +176,11 @@ class State:
             each.figures(space.buckets, span, now_ms or space.stamp_ms) for each in space.queues.values()
         )
 
+    def has_missed(self, consumer: str, key: bytes, revision: int) -> bool:
+        """`ChangeQueue.has_missed` of the consumer with this name."""
+        queues = (queue for queue in self._space.queues.values() if queue.consumer.name == consumer)
+        return all(queue.has_missed(self._space.buckets, key, revision) for queue in queues)
+
     def verdicts(self, key: bytes, revision: int) -> dict[str, str | None]:
         """`ChangeQueue.verdict` of each consumer that stores the key, by its name."""
         return {

@@ -194,6 +194,7 @@ class Queue(_message.Message):
     ROUND_MS_FIELD_NUMBER: _builtins.int
     ROUND_REVISION_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
+    FIRST_REVISION_FIELD_NUMBER: _builtins.int
     copy_revision: _builtins.int
     """The revision at which the present copy began."""
     replaced_revision: _builtins.int
@@ -203,6 +204,8 @@ class Queue(_message.Message):
     round_ms: _builtins.int
     round_revision: _builtins.int
     reached: _builtins.bytes
+    first_revision: _builtins.int
+    """The queue may lack the changes up to it."""
     @_builtins.property
     def copied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The ranges that the consumer has copied: start and end of each, in order."""
@@ -217,10 +220,11 @@ class Queue(_message.Message):
         round_ms: _builtins.int = ...,
         round_revision: _builtins.int = ...,
         reached: _builtins.bytes = ...,
+        first_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "first_revision", b"first_revision", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -94,7 +94,7 @@ class ChangesServicer(object):
         to write the key.
 
         - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
-        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key.
+        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
         - DEADLINE_EXCEEDED: the write still waits in a queue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

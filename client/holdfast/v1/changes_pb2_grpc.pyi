@@ -49,7 +49,7 @@ class ChangesStub:
     to write the key.
 
     - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
-    - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key.
+    - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
     - DEADLINE_EXCEEDED: the write still waits in a queue.
     """
 
@@ -74,7 +74,7 @@ class ChangesAsyncStub(ChangesStub):
     to write the key.
 
     - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
-    - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key.
+    - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
     - DEADLINE_EXCEEDED: the write still waits in a queue.
     """
 
@@ -114,7 +114,7 @@ class ChangesServicer(metaclass=_abc_1.ABCMeta):
         to write the key.
 
         - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
-        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key.
+        - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
         - DEADLINE_EXCEEDED: the write still waits in a queue.
         """
 

@@ -80,7 +80,7 @@ class Image:
         self.byte_count = space.buckets.byte_count
         self._mirrored = space.mirrored
         self._queues = [
-            (queue.copied, queue.copy_revision, queue.replaced_revision, queue.age)
+            (queue.copied, queue.copy_revision, queue.first_revision, queue.replaced_revision, queue.age)
             for queue in space.queues.values()
         ]
         held = {_KEYS: space.buckets}
@@ -177,10 +177,11 @@ class Image:
             head.sealed.CopyFrom(pb.Sealed(seal=seal, index=index, term=term))
         for groups, oldest, revision, following, at in self._closed:
             head.closed.add(groups=groups, oldest_revision=oldest, revision=revision, next=following, at=at)
-        for copied, copy_revision, replaced_revision, age in self._queues:
+        for copied, copy_revision, first_revision, replaced_revision, age in self._queues:
             head.queues.add(
                 copied=chain.from_iterable(copied),
                 copy_revision=copy_revision,
+                first_revision=first_revision,
                 replaced_revision=replaced_revision,
                 **age._asdict(),
             )
@@ -416,6 +417,7 @@ class Builder:
         for queue, stored in zip(space.queues.values(), head.queues, strict=True):
             queue.copied = tuple(starmap(KeyRange, zip(stored.copied[::2], stored.copied[1::2], strict=True)))
             queue.copy_revision, queue.replaced_revision = stored.copy_revision, stored.replaced_revision
+            queue.first_revision = stored.first_revision
             queue.age = QueueAge(stored.since_ms, stored.round_ms, stored.round_revision, stored.reached)
         ranges = (
             CopiedRange(

@@ -57,14 +57,24 @@ class ChangeQueue:
         bytes_max: the consumer's, or less while a node lacks memory.
         copied: disjoint, in order, and not adjacent.
         copy_revision: where the present copy began. An earlier page was not part of it.
+        first_revision: the queue may lack the changes up to it.
         replaced_revision: when a change last replaced one that was set aside. An earlier page may have
             skipped a key that is queued now.
         confirmations: how many this object has applied. Not part of the state.
     """
 
     __slots__ = (
-        "_passed", "age", "bytes_max", "confirmations", "consumer", "copied", "copy_revision", "records",
-        "refused", "replaced_revision",
+        "_passed",
+        "age",
+        "bytes_max",
+        "confirmations",
+        "consumer",
+        "copied",
+        "copy_revision",
+        "first_revision",
+        "records",
+        "refused",
+        "replaced_revision",
     )  # fmt: skip
 
     def __init__(self, consumer: Consumer, revision: int) -> None:
@@ -72,7 +82,7 @@ class ChangeQueue:
         self.bytes_max = consumer.bytes_max
         self.records, self.refused = Buckets(), Buckets()
         self.copied: tuple[KeyRange, ...] = () if consumer.copies else (EVERYWHERE,)
-        self.copy_revision = revision
+        self.copy_revision = self.first_revision = revision
         self.replaced_revision = self.confirmations = 0
         self.age = QueueAge()
         # For keys that had changed again when they were confirmed: the revision of that page, and the reason
@@ -109,6 +119,10 @@ class ChangeQueue:
             return "" if is_copied or keys.get(key) is None else None
         page_revision, refusal = self._passed.get(key, (-1, ""))
         return refusal if page_revision >= revision else None
+
+    def has_missed(self, keys: Buckets, key: bytes, revision: int) -> bool:
+        """Whether the consumer may never get the key's write of this revision, because it came too early."""
+        return revision <= self.first_revision and not (self.consumer.copies and keys.get(key) is not None)
 
     def figures(self, keys: Buckets, span: KeyRange, now_ms: int) -> QueueFigures:
         """keys, span, now_ms: of the shard. Takes time for the number of buckets while a copy goes on."""
@@ -313,6 +327,7 @@ class ChangeQueue:
         part = ChangeQueue(self.consumer, self.copy_revision)
         part.records, part.refused = self.records.cut(*span), self.refused.cut(*span)
         part.bytes_max, part.age, part.replaced_revision = self.bytes_max, self.age, self.replaced_revision
+        part.first_revision = self.first_revision
         if self.consumer.copies:
             part.copied = _united(copied.intersect(span) for copied in self.copied)
         return part

@@ -146,25 +146,27 @@ class QueueWaits:
         if request.revision > shard.state.revision:
             why = f"is {request.revision}, but the key's shard has only reached {shard.state.revision}"
             raise messages.invalid("revision", why)
-        revision = request.revision = request.revision or shard.state.revision
+        revision = request.revision or shard.state.revision
+        if not (before := shard.state.verdicts(place, revision)):
+            message = f"no consumer of namespace {request.namespace} stores this key: see `holdfast job list`"
+            raise error(Reason.UNKNOWN_CONSUMER, message, field="key")
 
         def is_decided(_: Shard) -> bool:
             verdicts = shard.state.verdicts(place, revision).values()
             return None not in verdicts or any(verdicts) or bool(shard.state.sealed)
 
-        if not shard.state.verdicts(place, revision):
-            message = f"no consumer of namespace {request.namespace} stores this key: see `holdfast job list`"
-            raise error(Reason.UNKNOWN_CONSUMER, message, field="key")
-        awaited = list(shard.state.verdicts(place, revision))
         if not is_decided(shard):
+            request.revision = revision  # later attempts wait for the same write
             await self._until([shard], is_decided, until - self._context.now(), after_confirm=True)
         verdicts = shard.state.verdicts(place, revision)
-        for name in awaited:
-            if name not in verdicts:
-                raise error(Reason.UNKNOWN_CONSUMER, f"consumer {name} was dropped", field="key")
-            if verdicts[name]:
-                raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdicts[name]}")
-        return [name for name in awaited if verdicts[name] is None]
+        for name in before:
+            verdict = verdicts.get(name, "")
+            if verdict:
+                raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
+            if verdict == "" and request.revision and shard.state.has_missed(name, place, revision):
+                message = f"consumer {name} may not have got the write: its queue was dropped, or began later"
+                raise error(Reason.UNKNOWN_CONSUMER, message, field="revision")
+        return [name for name in before if verdicts.get(name, "") is None]
 
     async def _until(
         self,

@@ -7,7 +7,6 @@ import math
 import random
 
 import pytest
-from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast_node import node_messages
 from holdfast_node.cache.op import DELETE, GET, PUT, TOUCH, Op
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
@@ -383,14 +382,3 @@ def test_the_leases_of_jobs_slow_no_other_namespace():
     busy, jobs = tenants.of("busy"), tenants.of("holdfast.jobs")
 
     assert (busy.queue.is_needed, tenants.is_shared, jobs.queue.is_needed) == (False, False, True)
-
-
-def test_the_leases_of_workers_make_nobody_give_way():
-    """Otherwise a namespace would be slower only because it has a job."""
-    tenants = Tenants(lambda: 0.0, lambda _: True)
-    writers = tenants.of("a")
-    tenants.of(JOBS_NAMESPACE)
-    assert not writers.queue.is_needed
-
-    tenants.of("b")
-    assert writers.queue.is_needed

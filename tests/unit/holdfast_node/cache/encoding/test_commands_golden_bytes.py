@@ -188,6 +188,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "Queue.round_ms": (5, 4),
     "Queue.round_revision": (6, 4),
     "Queue.reached": (7, 12),
+    "Queue.first_revision": (8, 4),
     "Records.refused": (4, 8),
     "Policy.queue_bytes_max": (20, 4),
     "Policy.mirror": (15, 11),
