@@ -83,7 +83,7 @@ class Injection(NamedTuple):
 class FakeBackend:
     """Executes the operations of a `FakeClient` on a `FakeStore`."""
 
-    has_queues = True
+    has_queues, may_lack_news = True, False
 
     def __init__(self, now_ms: int, namespace: str, *, evicts: bool = False) -> None:
         self._namespace = namespace

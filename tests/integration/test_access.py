@@ -11,6 +11,7 @@ import contextlib
 import holdfast
 import pytest
 from holdfast import Level, PermissionDeniedError, UnauthenticatedError
+from holdfast.patterns import BlockingCached
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
@@ -167,6 +168,26 @@ def test_the_socket_in_the_data_directory_needs_no_token(cluster, monkeypatch):
         monkeypatch.chdir(socket.parent)
         assert socket.stat().st_mode & 0o077 == 0
         assert cluster.run("user show admin --endpoints unix:admin.sock", 0, {"HOLDFAST_TOKEN": ""})
+
+
+def test_a_cache_with_rights_to_its_keys_works_beside_a_consumer_that_stores(cluster):
+    """Its user hears only of the consumers of namespaces that it may use, also after a later grant."""
+    for namespace in ("stored", "other"):
+        cluster.run(f"namespace create {namespace}")
+        cluster.run(f"consumer create db --stores -n {namespace}")
+    with cluster.connect(
+        cluster.user("shop", "read write -n stored --prefix o/"), namespace="stored"
+    ) as client:
+        cache = BlockingCached(client, prefix="o/", ttl=60, load=str, write_behind=True, cache_timeout=30)
+        assert cache.get(1) == "1"
+        cache.set(2, "new")
+        assert cluster.run("consumer read db --confirm -n stored")["key"] == "o/2"
+        client.changes.wait("o/2")
+
+        told = client._client._backend.stored_prefixes
+        assert told("other") == ()
+        cluster.run("role grant shop read -n other")
+        eventually(lambda: told("other") == (b"",), "the news of the other consumer")
 
 
 def test_a_node_alone_keeps_its_rights_and_says_so(tmp_path):

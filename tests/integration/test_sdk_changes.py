@@ -17,6 +17,7 @@ from click.testing import CliRunner
 from holdfast import EventKind, HoldfastError, Reason, Step
 from holdfast._shared.cached_values import LOADING
 from holdfast.patterns import BadValueError, BlockingCached, Cached, Lock, NotStoredError, RateLimit
+from holdfast.patterns._caching import caching
 from holdfast.testing import FakeBlockingClient
 from holdfast_cli.app import root
 
@@ -85,6 +86,7 @@ def test_a_consumer_gets_a_copy_and_then_the_latest_change_of_each_key(client):
     """Pages are smaller than the copy, so that some are read ahead."""
     client.put_many({f"a/{n}": "old" for n in range(25)} | {"b": "other"})
     client.changes.create("c", prefix="a/", copies=True)
+    assert client.changes.take("c").changes[0].copied
     assert drained(client, "c", limit=10) == {f"a/{n}": b"old" for n in range(25)}
 
     client.put("a/1", "new")
@@ -113,6 +115,8 @@ def test_a_page_whose_handler_raises_stays_in_the_queue(client):
 def test_a_consumer_that_was_dropped_and_created_again_is_not_followed(client):
     """The changes in between would be missing."""
     first = client.changes.create("c")
+    client.put("k", "v")
+    assert reason_of(client.changes.drop, "c") is Reason.CONDITION_FAILED
     client.changes.drop("c", discard=True)
     client.changes.create("c")
 
@@ -270,6 +274,25 @@ def test_the_marker_of_an_older_sdk_is_refused(real):
         real.compare_and_set("k", 0, LOADING)
 
 
+def test_a_client_without_a_stream_takes_any_key_for_stored(real):
+    """It cannot have heard of a consumer that was created meanwhile."""
+
+    async def write(inner):
+        session = inner._backend
+        session._stored = {}
+        ended = [stream.ended.wait() for stream in session.streams.by_address.values()]
+        for stream in session.streams.by_address.values():
+            stream.abandon("the test has ended it")
+            stream.ready = False
+        await caching(inner).put("k", "v")
+        await asyncio.gather(*ended)
+
+    storing(real)
+    real.run(write)
+
+    assert drained(real) == {}
+
+
 # ---- the command line ----
 
 
@@ -287,6 +310,7 @@ def test_the_command_line_prints_and_confirms_changes(cluster, real):
     command(cluster, "del a/2 --remove -n shop")
     assert "changed in the cluster" in command(cluster, "put b v --wait -n shop", 1)["error"]
     command(cluster, "del --prefix a/ --remove -n shop", 2)
+    command(cluster, "consumer read write-behind.users --confirm", 2)
 
     assert read() == read("--confirm") == [("PUT", "a/1", "v"), ("DELETED", "a/2", None)]
     assert read() == []

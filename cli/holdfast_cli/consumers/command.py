@@ -83,6 +83,8 @@ def create(
     """
     if start_over and (stores or not copy):
         raise click.UsageError("--start-over would lose changes without --copy, or with --stores")
+    if _is_of_job(name):
+        note(f"{name} is named as the consumer of a job, so `holdfast consumer read` will not confirm for it")
     raw = parse_bytes(prefix)
     created = ask_cluster(
         options, namespace, None,
@@ -128,12 +130,16 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
     """Prints the changes that wait for a consumer.
 
     Each line is the event, the revision, the key and the value. Events: PUT, DELETED, EXPIRED, EVICTED.
-    There is no order between keys. What you confirm, no other reader of this consumer gets: do not confirm
-    for the consumer of a job.
+    There is no order between keys. What you confirm, no other reader of this consumer gets.
     """
     if follow and (refused or not confirm):
         raise click.UsageError(
             "--follow needs --confirm, or a change would come again, and excludes --refused"
+        )
+
+    if confirm and _is_of_job(name):
+        raise click.UsageError(
+            f"consumer {name} is named as that of a job, which would lose what you confirm"
         )
 
     async def show(page: ChangePage) -> None:
@@ -171,6 +177,12 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
         print_json({"name": name, "dropped": existed})
     elif existed:
         click.echo(f"dropped consumer {name}")
+
+
+def _is_of_job(consumer: str) -> bool:
+    from holdfast_worker.kinds import KINDS  # help pages do not load the worker
+
+    return consumer.startswith(tuple(kind + separator for kind in KINDS for separator in ".-"))
 
 
 def _settings(consumer: Consumer) -> dict[str, Any]:

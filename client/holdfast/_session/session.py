@@ -472,6 +472,11 @@ class Session:
         """Those whose keys a consumer stores in a database. None: not known before the first connection."""
         return self._stored.get(namespace, ()) if self.has_connected else None
 
+    @property
+    def may_lack_news(self) -> bool:
+        """Whether no node can tell it of a new consumer now."""
+        return self.has_queues and not self.streams.ready()
+
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """Whether the namespace evicts keys. A no is remembered for a while. Raises HoldfastError."""
         if self._loop.time() < self._never_evicts_until.get(namespace, 0.0):

@@ -137,7 +137,8 @@ class FakeChanges:
     async def _drop(self, request: Any, _: float) -> None:
         name = request.drop_consumer
         if name in self._queues and self._queues[name].changes and not request.discard_changes:
-            raise invalid("drop_consumer", f"consumer {name} has changes that are not confirmed")
+            message = f"consumer {name} has unconfirmed changes: let it finish, or discard them"
+            raise error(Reason.CONDITION_FAILED, message, field="discard_changes")
         self._queues.pop(name, None)
 
     async def _list(self, *_: object) -> Any:
@@ -165,7 +166,7 @@ class FakeChanges:
                 and key >= queue.copied_to
                 and key.startswith(queue.consumer.prefix)
             ):
-                found.setdefault(key, Change(EventKind.PUT, key, value, revision, deadline_ms))
+                found.setdefault(key, Change(EventKind.PUT, key, value, revision, deadline_ms, copied=True))
         keys = KeyRange(getattr(request, "from"), request.until)
         return [
             found[key] for key in sorted(found) if key in keys and bool(found[key].refusal) == request.refused
@@ -202,7 +203,7 @@ class FakeChanges:
             key = bytes.fromhex(text)
             change = queue.changes.get(key)
             if change is None and key in reasons and (record := self._store.keys.get(key)):  # only copied
-                change = Change(EventKind.PUT, key, *record)
+                change = Change(EventKind.PUT, key, *record, copied=True)
             if change is not None and (change.revision, change.refusal) == (revision, refusal):
                 confirmed += 1
                 queue.changes[key] = change._replace(refusal=reasons.get(key, ""))

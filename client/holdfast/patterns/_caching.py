@@ -20,10 +20,11 @@ def caching(client: Client) -> Client:
 
     Such a write fails with `retry.is_unstored` while the key has a change that is not in the database yet.
     """
-    if client._backend.stored_prefixes(client.namespace) == ():
+    backend = client._backend
+    if backend.stored_prefixes(client.namespace) == () and not backend.may_lack_news:
         return client
     flagging = copy.copy(client)
-    flagging._backend = _Flagging(client._backend)  # type: ignore[assignment]  # these writes only submit
+    flagging._backend = _Flagging(backend)  # type: ignore[assignment]  # these writes only submit
     return flagging
 
 
@@ -42,6 +43,6 @@ class _Flagging:
     ) -> Answer:
         await self._backend.wait_for_cluster(timeout_s)
         prefixes = self._backend.stored_prefixes(namespace) or ()
-        if where.startswith(prefixes):
+        if where.startswith(prefixes) or self._backend.may_lack_news:
             kind = wire.as_cached(kind)
         return await self._backend.submit(namespace, where, key, kind, level, timeout_s)

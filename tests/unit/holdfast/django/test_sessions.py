@@ -130,3 +130,15 @@ def test_a_limit_of_the_namespace_is_named(site, cache, login, caplog, reason, f
     assert [cache.set("a", 1), cache.add("b", 1)] == [False, False]
     warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
     assert sum("the limit is 1 KiB" in text for text in warnings) == 1
+
+
+def test_nothing_reaches_the_database_of_write_behind(site, cache, request):
+    """Neither sessions nor any other write of the backend."""
+    site.client.changes.create("db", stores=True)
+    engine.SessionStore(request.getfixturevalue("login")).delete()
+    cache.set_many({"whole": 1, "part": 0.5})
+    assert cache.add("added", 1)
+    assert (cache.incr("whole"), cache.incr("part"), cache.get_or_set("loaded", lambda: 3)) == (2, 1.5, 3)
+    cache.clear()
+
+    assert site.client.changes.take("db").changes == ()
