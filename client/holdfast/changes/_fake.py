@@ -203,7 +203,7 @@ class FakeChanges:
             key = bytes.fromhex(text)
             change = queue.changes.get(key)
             if change is None and key in reasons and (record := self._store.keys.get(key)):  # only copied
-                change = Change(EventKind.PUT, key, *record, copied=True)
+                change = Change(EventKind.PUT, key, *record)._replace(copied=True)
             if change is not None and (change.revision, change.refusal) == (revision, refusal):
                 confirmed += 1
                 queue.changes[key] = change._replace(refusal=reasons.get(key, ""))

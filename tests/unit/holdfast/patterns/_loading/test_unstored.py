@@ -7,10 +7,16 @@ from collections import Counter
 from types import MappingProxyType
 
 import pytest
+from holdfast.patterns import Cached
 from holdfast.patterns._loading import unstored
 from holdfast.patterns._outages import invalidations, shards
+from holdfast.testing import FakeClient
 
-from tests.unit.holdfast.patterns._caches.test_cached import no_pauses  # noqa: F401
+from tests.unit.holdfast.patterns._caches.test_cached import (  # noqa: F401
+    Database,
+    in_loop,
+    no_pauses,
+)
 from tests.unit.holdfast.patterns._loading.test_filler import turns
 from tests.unit.holdfast.patterns._loading.test_loads import KEYS, World
 
@@ -75,3 +81,30 @@ def test_the_schedules_find_a_load_that_does_not_wait(faults, monkeypatch):
     """So they would find a real fault of this kind."""
     monkeypatch.setattr(unstored, "may_be_stored", lambda *_: False)
     assert any(faults(range(10 * SEEDS)))
+
+
+@in_loop
+async def test_a_load_that_waited_for_a_slot_is_not_shared_with_a_caller_after_a_write():
+    """It begins after that caller did, but its row was only known to be current when its marker was set."""
+    client, table, is_free = FakeClient(), {"slow": "", "k": "old"}, asyncio.Event()
+
+    async def load(key):
+        await is_free.wait()
+        return table[key]
+
+    async def started(key):
+        task = asyncio.create_task(cache.get(key))
+        await turns(100)
+        return task
+
+    await client.changes.create("db", stores=True)
+    cache = Cached(client, prefix="r/", ttl=60, load=load, write_behind=True, concurrency=1, cache_timeout=30)
+    earlier = [await started("slow"), await started("k")]
+    await cache.set("k", "new")
+    client.evict("r/k")
+    later = await started("k")
+    is_free.set()
+    await asyncio.gather(*earlier)
+    await client.changes.follow("db", lambda page: table.update(k="new"), once=True)
+
+    assert await later == "new"
