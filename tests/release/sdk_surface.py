@@ -29,6 +29,7 @@ PUBLIC_MODULES = (
     "holdfast.watch",
     "holdfast.patterns",
     "holdfast.devices",
+    "holdfast.changes",
 )
 # Special methods for `with`, `for` and `in`, and their async versions.
 PROTOCOLS = (
