@@ -194,7 +194,7 @@ def test_expiry_watches_and_near_caches_of_a_mirror(cluster, pair_of):
     printed = CliRunner().invoke(root, ["--endpoints", cluster.endpoints, "scan", "-n", "time-us"])
     assert "this is a mirror: the answer may be up to" in printed.stderr
     assert pair.mirror.get("brief").ttl_ms == 1
-    with pair.mirror.watch(key="kept") as watch:
+    with pair.mirror.watch(prefix="kept") as watch:
         pair.call("Promote")
         assert refusal(watch.next, timeout_s=30).reason is Reason.COMPACTED
     eventually(lambda: not pair.mirror.get("brief").found, "the expiry")
