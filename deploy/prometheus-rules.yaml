@@ -308,6 +308,13 @@ groups:
         annotations:
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than a minute behind"
           action: "Its destination or its worker is slower than the writers: compare their load."
+      - alert: HoldfastMirrorBehind
+        expr: max by (cluster, namespace) (holdfast_mirror_age_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.namespace }} in cluster {{ $labels.cluster }} is more than a minute behind, or not complete"
+          action: "holdfast mirror status names the cause. A promotion now would lose the changes since then."
       - alert: HoldfastWorkerDown
         expr: up{job="holdfast-worker"} == 0 or holdfast_worker_ready == 0
         for: 5m

@@ -318,6 +318,16 @@ class NodeStats:
             yield "peer_connected", (node,), float(self._peers.is_connected(node))
         yield from self.differences.samples()
         yield from self._namespace_figures()
+        yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self._mirror_ages().items())
+
+    def _mirror_ages(self) -> dict[str, float]:
+        ages_s: dict[str, float] = {}
+        for shard in self._core.routing.local_shards():
+            if shard.state.policy.mirror.is_copy and shard.is_leader and shard.moved is None:
+                least, name = shard.state.mirrored.least(shard.entry.range), shard.entry.namespace
+                age_s = float("inf") if least is None else (shard.latest_ms() - least.asked_ms) / 1000
+                ages_s[name] = max(ages_s.get(name, 0.0), age_s)
+        return ages_s
 
     def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         """Only leaders count their content, so that the sum over all nodes has each key once."""

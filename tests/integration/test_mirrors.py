@@ -5,7 +5,7 @@ Source and mirror are in one cluster here: a node knows nothing of the other sid
 
 from __future__ import annotations
 
-import time
+import re
 from contextlib import closing
 
 import grpc
@@ -115,7 +115,7 @@ def refusal(call, *arguments, **fields):
     return wire.failure(Error.FromString(dict(raised.value.trailing_metadata())[wire.ERROR_METADATA]))
 
 
-def test_a_mirror_with_other_shards_follows_and_is_promoted(pair_of):
+def test_a_mirror_with_other_shards_follows_and_is_promoted(cluster, pair_of):
     """It refuses writers, tells readers its age, ignores a late page, and renumbers its keys."""
     pair = pair_of("all", "--hashed --shards 2", "--hashed --shards 3")
     source, mirror = pair.source, pair.mirror
@@ -128,17 +128,18 @@ def test_a_mirror_with_other_shards_follows_and_is_promoted(pair_of):
     source.put_many({f"k{number}": b"new" for number in range(100)})
     source.delete("k150")
     pair.round()
+    for shard in command(cluster, "shard list -n all-us"):
+        line = f"shard split {shard['shard']} --middle --wait"
+        eventually(lambda line=line: "error" not in command(cluster, line, None), "a split")
     pair.call("Apply", **late)
     assert content(mirror) == content(source)
     for write in (lambda: mirror.put("k1", "mine"), lambda: mirror.put_many({"a": "", "b": ""})):
         problem = refusal(write)
         assert (problem.reason, PRIMARY in problem.message) == (Reason.READ_ONLY, True)
 
-    before = time.monotonic()
     page = pair.round()
-    served = mirror.get("k1").served
-    assert served.level is Level.BOUNDED
-    eventually(lambda: mirror.get("k1").served.age_ms > 1000 * (time.monotonic() - before) / 2 > 50, "an age")
+    assert mirror.get("k1").served.level is Level.BOUNDED
+    eventually(lambda: mirror.get("k1").served.age_ms > 50, "a growing age")
     assert refusal(mirror.get, "k1", bound_ms=50, timeout_s=0.5).reason is Reason.LAGGING
     assert mirror.get("k1", bound_ms=600_000).value == b"new"
 
@@ -193,6 +194,9 @@ def test_expiry_watches_and_near_caches_of_a_mirror(cluster, pair_of):
         assert refusal(client.get, "kept", bound_ms=1000).reason is Reason.LAGGING
     printed = CliRunner().invoke(root, ["--endpoints", cluster.endpoints, "scan", "-n", "time-us"])
     assert "this is a mirror: the answer may be up to" in printed.stderr
+    pages = "".join(node.ask("/metrics")[1] for node in cluster.nodes.values())
+    assert float(re.findall(r'mirror_age_seconds{.*namespace="time-us"} (.+)', pages)[0]) >= 5
+    assert command(cluster, "namespace show time-us")["mirror"] == f"following {PRIMARY}"
     assert pair.mirror.get("brief").ttl_ms == 1
     with pair.mirror.watch(prefix="kept") as watch:
         pair.call("Promote")

@@ -14,7 +14,7 @@ import grpc
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 from holdfast import Reason
-from holdfast.v1 import access_pb2, backup_pb2, changes_pb2, placement_pb2, recovery_pb2
+from holdfast.v1 import access_pb2, backup_pb2, changes_pb2, mirrors_pb2, placement_pb2, recovery_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
@@ -219,6 +219,7 @@ def test_changes(cluster, caller):
         confirm = changes_pb2.ChangesConfirmRequest()
         assert status(stub.Confirm, confirm, **options) == ("INVALID_ARGUMENT" if is_admin else refusal)
         assert status(streamed, channel, options, "default", b"", "confirm", {"consumer": 1}) == refusal
+        assert status(streamed, channel, options, "default", b"", "mirror_step", {}) == refusal
         for namespace, prefix in itertools.product(NAMESPACES, (OWN, NEAR)):
             wait = changes_pb2.ChangesWaitRequest(namespace=namespace, key=prefix + b"k")
             may = (MAY[caller] or {}).get(prefix)
@@ -259,6 +260,7 @@ FURTHER = {
     "saver": TO_MONITOR | {"GetCatalog", "ReadShard", "RecordBackup", "GetReadSample"},
     "owner": {"SetNamespace", "DeleteNamespace", "GetNamespaceFigures", "GetReadSample"},
 }
+OF_MIRRORS = {"Follow", "Apply", "Status", "Promote", "SetSuccessor", "Renew"}
 
 
 def first_answer(channel, path, data, options):
@@ -272,7 +274,7 @@ def test_all_other_methods_and_pages(cluster, caller):
     """Each method of the protos, so also one that is added later. Health and reflection need any user."""
     services = [
         s
-        for m in (placement_pb2, access_pb2, backup_pb2, recovery_pb2)
+        for m in (placement_pb2, access_pb2, backup_pb2, recovery_pb2, mirrors_pb2)
         for s in m.DESCRIPTOR.services_by_name.values()
     ]
     calls = dict.fromkeys(("/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"), b"")
@@ -282,6 +284,7 @@ def test_all_other_methods_and_pages(cluster, caller):
         request = GetMessageClass(method.input_type)(**named)
         calls[f"/{method.containing_service.full_name}/{method.name}"] = request.SerializeToString()
     allowed = FOR_ALL | FURTHER.get(caller, set()) | {"Check", "Watch", "ServerReflectionInfo"}
+    allowed |= OF_MIRRORS if caller == "owner" else set()
 
     for channel, options in ways(cluster, caller):
         found = {

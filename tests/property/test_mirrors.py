@@ -42,7 +42,7 @@ class Target(World):
         self.shards[0][1].apply(commands.encode_policy(STAMP, policy(FOLLOWING, 1)))
 
     def step(self, span, step):
-        """Sends a step to the shard that has the start of the range. Returns the rest; None: there is none."""
+        """Sends a step to the first shard of the range. Returns the rest; None: there is none."""
         whole, state = next(each for each in self.shards if span.start in each[0])
         part = span.intersect(whole)
         step = step._replace(changes=tuple(each for each in step.changes if each.key in part))
@@ -107,7 +107,7 @@ class Regions:
                 versions.append((self.source.stamp, value))
 
     def check(self):
-        """Each copied key has a version that is not before its last one, nor before the time that it claims."""
+        """No copied key has a version before its last one, or before the time that it claims."""
         found = records(self.target)
         for span, state in self.target.shards:
             for key in (key for key in KEYS if key in span):
@@ -122,7 +122,9 @@ class Regions:
             if (least := state.mirrored.least(span)) is None:
                 assert served.reason is Reason.LAGGING
             else:
-                assert served[1] >= self.source.stamp - least.complete_ms
+                oldest_ms = min(each.progress.complete_ms for each in state.mirrored.ranges)
+                assert least.complete_ms == oldest_ms
+                assert served[1] >= self.source.stamp - oldest_ms
 
     def run(self):
         source, target = self.source, self.target
@@ -201,7 +203,7 @@ def test_a_promotion_renumbers_all_keys_and_ends_all_watches(seed):
     assert {item.revision for item in records(target).values()} == {2**40}
     assert state.mirrored.least(EVERYWHERE) is not None
     with pytest.raises(CompactedError):
-        state.events_after(2**40)
+        state.resume(target.group, 2**40, own_group=0)
     assert target.apply(state, Op(0, PUT, KEYS[0])).revision > 2**40
 
 

@@ -304,3 +304,13 @@ tests:
         eval_time: 35m
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastShardsShortOfReplicas", alertstate="firing", severity="warning", cluster="blue"}', value: 1}
+  - name: a mirror that gets no pages, beside one that does
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_mirror_age_seconds{cluster="blue", instance="n1", namespace="left"}', values: "0+60x10"}
+      - {series: 'holdfast_mirror_age_seconds{cluster="blue", instance="n1", namespace="fed"}', values: "0.2x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", severity="warning"}
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastMirrorBehind", alertstate="firing", severity="warning", cluster="blue", namespace="left"}', value: 1}

@@ -116,6 +116,12 @@ METRICS: tuple[Described, ...] = (
         "1 if the namespace evicts keys when it is full, 0 if it refuses writes.",
     ),
     Described(
+        "holdfast_mirror_age_seconds",
+        "gauge",
+        ("namespace",),
+        "How far the shards of a mirror that this node leads may be behind. +Inf: a copy is not complete.",
+    ),
+    Described(
         "holdfast_namespace_limit",
         "gauge",
         ("namespace", "limit"),
@@ -332,9 +338,9 @@ _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
-    *("namespace_evicts", "namespace_limit", "job_unheld"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
     "queue_uncopied_keys",
+    *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld"),
 )
 
 

@@ -110,7 +110,15 @@ def namespace_fields(namespace: Namespace) -> dict[str, Any]:
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
         "uncounted_shards": namespace.uncounted_shards,
         **limit_fields(namespace),
+        **({"mirror": texts[0]} if (texts := _mirror_texts(namespace)) else {}),
     }
+
+
+def _mirror_texts(namespace: Namespace) -> list[str]:
+    """Its part in a mirror, if it has one."""
+    words = ("", "following", "being promoted from", "promoted from", "mirrored to", "superseded by")
+    mirror = namespace.mirror
+    return [f"{words[mirror.role]} {mirror.peer}"] if 0 < mirror.role < len(words) else []
 
 
 def _eviction_fields(name: str | None, noevict: bool | None) -> dict[str, str]:
@@ -134,7 +142,7 @@ def _policy_text(namespace: Namespace) -> str:
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
-    return ", ".join(words + limit_texts(namespace))
+    return ", ".join(words + limit_texts(namespace) + _mirror_texts(namespace))
 
 
 @cluster_options

@@ -12,7 +12,7 @@ from holdfast.units import Units
 from holdfast_node import node_messages
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import policy_message
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Eviction, Mirror, Policy, Role
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
@@ -143,6 +143,14 @@ def test_the_newest_rights_members_and_settings_count_whoever_has_them():
     assert (sorted(state.access.rows), state.access.version > JUMP) == (["enabled", "recovered"], True)
     assert (state.namespaces["default"].budget_bytes, state.namespaces["default"].replicas) == (5, 5)
     assert state.namespaces["default"].limits == Limits(keys=5)
+
+
+def test_a_recovered_mirror_stays_one_but_takes_no_more_pages():
+    """It may have lost changes that it has confirmed. Here only a replica knows its role."""
+    mirror = Mirror(Role.FOLLOWING, "eu", 1, 2)
+    replica = held(shard(9, namespace="new"), policy=policy_message(Policy(epoch=3, mirror=mirror)))
+    outcome = outcome_of(survey(1, held(shard(2)), replica))
+    assert new_cluster(outcome, ATTEMPT, 1).state.namespaces["new"].mirror == mirror._replace(is_broken=True)
 
 
 def test_new_revisions_are_above_all_old_ones_if_the_clock_is_behind():
