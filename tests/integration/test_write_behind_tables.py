@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import signal
+import sys
 from decimal import Decimal
 
 import pytest
@@ -168,6 +169,7 @@ def test_postgresql_stores_a_value_unchanged_or_not_at_all(database):
                   '["\\u0000"]': None},
         "price[]": {"[1, null]": "{1.00,NULL}", "[1.234]": None, "1": None},
         "text[]": {'["a\\"\\\\,", "NULL"]': '{"a\\"\\\\,","NULL"}'},
+        "tsquery": {'"a"': "'a'", '"a b"': None},
         "mood": {'"ok"': "ok", '"bad"': None},
         "bytea": {'"\\\\x41"': "\\x5c783431"},
     })  # fmt: skip
@@ -308,6 +310,15 @@ def test_a_trigger_or_the_size_of_an_index_refuses_only_its_row(database):
     assert (sorted(reasons), database("SELECT key FROM t")) == (["b", "c"], [("a",)])
 
 
+@postgresql
+def test_a_reason_shows_no_column_that_the_job_does_not_write(database):
+    """Whoever may read the key can read the reason."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value text CHECK (value <> ''), pin text DEFAULT 'secret')"
+    )
+    assert "secret" not in database.store(database.worker(), {"k": ""})["k"]
+
+
 # ---- tables and databases that take no rows ----
 
 
@@ -350,6 +361,14 @@ def test_a_destination_that_cannot_work_is_named_without_its_password(database, 
     with pytest.raises(Unusable, match=message) as raised:
         database.worker(url=url.format(tmp_path))
     assert "secret" not in str(raised.value).replace(str(tmp_path), "")
+
+
+@sqlite
+def test_a_missing_driver_is_named(database, monkeypatch):
+    """With the command that installs it."""
+    monkeypatch.setitem(sys.modules, "psycopg", None)
+    with pytest.raises(Unusable, match="pip install 'psycopg"):
+        database.worker(url="postgresql:///any")
 
 
 @pytest.mark.parametrize(

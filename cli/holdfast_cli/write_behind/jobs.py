@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import click
 import msgspec
 from holdfast.changes import Consumer
+from holdfast.errors import HoldfastError
 from holdfast_worker import store
 from holdfast_worker.records import Job
 from holdfast_worker.store import Entry, Jobs
@@ -75,8 +76,15 @@ async def create(options: Options, request: Request) -> Outcome:
         settings = Settings(
             mapping=wanted, prefix=prefix.hex(), consumer_id=consumer.id, incarnation=consumer.incarnation,
             copy="careful" if request.copy else "none", creates_table=request.create_table,
+            queue_bytes=request.queue_size,
         )  # fmt: skip
-        entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
+        try:
+            entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
+        except HoldfastError as problem:
+            advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
+            raise CommandError(
+                f"{problem}. The job's queue exists already. {advice}", cause=problem
+            ) from None
         if not request.no_wait:
             entry = await tracking.settled(jobs, entry.job)
             if entry.phase in {"retrying", "stopped"} and not await jobs.state(job):
@@ -115,11 +123,13 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             _confirm_deletion(job, settings, old, confirm)
             await changes.drop(job.consumer, discard=True)
         consumer = await changes.create(
-            job.consumer, prefix=prefix, stores=True, bytes_max=old and old.bytes_max,
+            job.consumer, prefix=prefix, stores=True, bytes_max=old.bytes_max if old else settings.queue_bytes,
             copies=bool(old and old.copies and trust != "database"),
         )  # fmt: skip
         if trust == "database":
             note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
+        elif trust == "both" and old is None:
+            note("warning: the job had no queue, so keys that were written meanwhile are not stored")
         settings = msgspec.structs.replace(
             settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
             copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,

@@ -77,7 +77,10 @@ _KINDS: Final[dict[str, tuple[str, int | None]]] = {
     "money": ("decimal", 2),
 }
 # Cardinality, data, constraints, check options, limits such as the size of an index entry, and PL/pgSQL.
-_CLASSES_OF_ROWS: Final = ("21", "22", "23", "44", "54", "P0")
+# Some types, such as tsvector and those of extensions, report bad input as a syntax error or an internal one.
+_CODES_OF_ROWS: Final = ("21", "22", "23", "44", "54", "P0", "42601", "XX000")
+# Their detail has the whole row, also columns that the readers of the key may not see.
+_CODES_WITH_THE_ROW: Final = ("23502", "23514")
 _CODES_OF_ORDER: Final = ("23001", "23503", "23505", "23P01")
 # RAISE in a trigger may have any code, and row-level security has that of a missing privilege.
 _SOURCES_OF_ROWS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
@@ -176,7 +179,7 @@ class Postgresql(Dialect):
 
     def refusal(self, problem: Any) -> Refusal | None:
         code = problem.sqlstate or ""
-        if code[:2] in _CLASSES_OF_ROWS or problem.diag.source_function in _SOURCES_OF_ROWS:
+        if code.startswith(_CODES_OF_ROWS) or problem.diag.source_function in _SOURCES_OF_ROWS:
             return Refusal(self.cause(problem), code in _CODES_OF_ORDER)
         return None
 
@@ -186,7 +189,8 @@ class Postgresql(Dialect):
     def cause(self, problem: Any) -> str:
         if not (message := problem.diag.message_primary):
             return super().cause(problem)
-        return f"{message}: {detail}" if (detail := problem.diag.message_detail) else str(message)
+        detail = None if problem.sqlstate in _CODES_WITH_THE_ROW else problem.diag.message_detail
+        return f"{message}: {detail}" if detail else str(message)
 
     def displace_others(self, connection: sql.Connection) -> None:
         with contextlib.suppress(sql.exc.ProgrammingError), connection.begin_nested():  # it may be forbidden

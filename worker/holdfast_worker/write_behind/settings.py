@@ -25,6 +25,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         copy: what happens to keys that are only copied. "careful": those with a time to live may be fills of
             `Cached`, so they replace no row.
         copy_number: that of the consumer, which the job raises when it has claimed the table.
+        queue_bytes: for a new consumer after a restore.
         term: new when the job is created, and whenever an operator has said which side is right.
     """
 
@@ -34,6 +35,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     incarnation: int
     copy: Literal["none", "careful", "overwrite"] = "none"
     copy_number: int = 0
+    queue_bytes: int | None = None
     creates_table: bool = False
     term: str = msgspec.field(default_factory=new_term)
 

@@ -106,6 +106,8 @@ class Storing:
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
+            except RecursionError:
+                refusals[key] = Refusal("the value is nested too deeply")
         return removals + rows
 
     async def call(self, function: Callable[[], T]) -> T:
