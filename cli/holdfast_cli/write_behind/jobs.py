@@ -82,9 +82,7 @@ async def create(options: Options, request: Request) -> Outcome:
             entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
         except HoldfastError as problem:
             advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
-            raise CommandError(
-                f"{problem}. The job's queue exists already. {advice}", cause=problem
-            ) from None
+            raise CommandError(f"{problem}. Its queue exists. {advice}", cause=problem) from None
         if not request.no_wait:
             entry = await tracking.settled(jobs, entry.job)
             if entry.phase in {"retrying", "stopped"} and not await jobs.state(job):
