@@ -14,7 +14,7 @@ from holdfast_worker import store
 from holdfast_worker.records import Job
 from holdfast_worker.store import Entry, Jobs
 from holdfast_worker.write_behind import mapping
-from holdfast_worker.write_behind.settings import KIND, Settings, new_term
+from holdfast_worker.write_behind.settings import KIND, Settings, new_term, prefix_text
 from rich.console import Console
 from rich.progress import MofNCompleteColumn, Progress
 
@@ -74,7 +74,7 @@ async def create(options: Options, request: Request) -> Outcome:
             name, prefix=prefix, stores=True, copies=request.copy, bytes_max=request.queue_size
         )
         settings = Settings(
-            mapping=wanted, prefix=prefix.hex(), consumer_id=consumer.id, incarnation=consumer.incarnation,
+            mapping=wanted, prefix=prefix_text(prefix), consumer_id=consumer.id, incarnation=consumer.incarnation,
             copy="careful" if request.copy else "none", creates_table=request.create_table,
             queue_bytes=request.queue_size,
         )  # fmt: skip
@@ -113,7 +113,7 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
     """Raises click.ClickException, HoldfastError."""
     job = await find(options, name)
     settings = msgspec.convert(job.settings, Settings)
-    prefix = bytes.fromhex(settings.prefix)
+    prefix = settings.prefix_bytes
     async with open_client(options, job.namespace) as client:
         jobs, changes = Jobs(client), client.changes
         old = next((each for each in await changes.list() if each.name == job.consumer), None)
@@ -143,7 +143,7 @@ def _confirm_deletion(job: Job, settings: Settings, consumer: Consumer | None, c
     if settings.mapping.devices:
         raise click.UsageError("documents cannot be loaded from their rows: use --trust cache or both")
     queued = count_text(consumer.backlog.keys + consumer.backlog.refused if consumer else 0, "write")
-    what = f"all keys at {bytes_text(bytes.fromhex(settings.prefix))!r} of {job.namespace}, and {queued}"
+    what = f"all keys at {bytes_text(settings.prefix_bytes)!r} of {job.namespace}, and {queued}"
     what += " that the database does not have"
     if confirm is None and is_interactive():
         confirm = click.prompt(f"This deletes {what}. Type {job.name} to confirm", err=True)
@@ -165,7 +165,7 @@ async def _outcome(jobs: Jobs, entry: Entry, *, waits: bool) -> Outcome:
     settings = msgspec.convert(entry.job.settings, Settings)
     if waits and settings.copy != "none" and entry.phase != "waiting":
         entry = await _copied(jobs, entry.job)
-    keys = f"the keys at {bytes_text(bytes.fromhex(settings.prefix))}" if settings.prefix else "all keys"
+    keys = f"the keys at {bytes_text(settings.prefix_bytes)}" if settings.prefix else "all keys"
     stores = "stores" if entry.phase == "running" else "will store"
     text = f"job {entry.job.path} {stores} {keys} in table {settings.mapping.label}"
     if problem := await tracking.problem_of(jobs, entry):

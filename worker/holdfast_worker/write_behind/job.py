@@ -76,7 +76,7 @@ class WriteBehind:
         self._run, self._changes = run, run.client.changes
         self._settings = settings = run.settings(Settings)
         self._state = msgspec.convert(run.state, State)
-        prefix = bytes.fromhex(settings.prefix)
+        prefix = settings.prefix_bytes
         self._consumer = Consumer(run.job.consumer, settings.consumer_id, settings.incarnation, prefix)
         # A table that is dropped later is not created again: its rows would be missing without a word.
         creates = settings.creates_table and self._state.term != settings.term

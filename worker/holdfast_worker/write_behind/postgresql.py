@@ -187,6 +187,8 @@ class Postgresql(Dialect):
         return bool(problem.sqlstate == "57014")
 
     def cause(self, problem: Any) -> str:
+        if problem.sqlstate == "55P03":
+            return "another transaction keeps the table or one of its rows locked"
         if not (message := problem.diag.message_primary):
             return super().cause(problem)
         detail = None if problem.sqlstate in _CODES_WITH_THE_ROW else problem.diag.message_detail

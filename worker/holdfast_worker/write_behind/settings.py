@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from typing import Final, Literal
+from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import msgspec
 
@@ -16,11 +17,16 @@ def new_term() -> str:
     return secrets.token_hex(8)
 
 
+def prefix_text(prefix: bytes) -> str:
+    """Any bytes as text for JSON, which people can read if they are ASCII."""
+    return quote_from_bytes(prefix, safe="/:")
+
+
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """`Job.settings`.
 
     Attributes:
-        prefix: in hex.
+        prefix: see `prefix_text`.
         consumer_id: with `incarnation`, names the queue that has every change since the term began.
         copy: what happens to keys that are only copied. "careful": those with a time to live may be fills of
             `Cached`, so they replace no row.
@@ -38,6 +44,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     queue_bytes: int | None = None
     creates_table: bool = False
     term: str = msgspec.field(default_factory=new_term)
+
+    @property
+    def prefix_bytes(self) -> bytes:
+        return unquote_to_bytes(self.prefix)
 
 
 class State(msgspec.Struct, kw_only=True):
