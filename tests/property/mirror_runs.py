@@ -18,7 +18,7 @@ import random
 import sys
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from operator import itemgetter
 from unittest.mock import patch
 
@@ -27,6 +27,7 @@ from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
+from holdfast_node.cache.keyspace import buckets
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
 from holdfast_node.cache.results import ChangePage
 from holdfast_node.rpc.mirrors.roles import UNSEEN_REVISIONS
@@ -37,6 +38,8 @@ SEEDS = 20
 STEPS = 500
 VISITS_MAX = 3
 """Of one step, so that many end before their range does."""
+BUCKET_KEYS_MAX = 3
+"""So that a queue has several buckets."""
 CONSUMER = Consumer(1, "mirror", bytes_max=550, starts_over=True)
 FOLLOWING = Mirror(Role.FOLLOWING, "source", 1, CONSUMER.id)
 Content = tuple[bytes, bool] | None
@@ -62,6 +65,12 @@ class Regions:
         put = {"put": pb.Put(value=b"%d" % self.source.stamp, ttl_ms=ttl_ms)}
         others = {"delete": pb.Delete()}, {"touch": pb.Touch(ttl_ms=ttl_ms)}
         self.source.execute(key, key=key, **self.rng.choice((put, put, put, *others)))
+
+    def copy_again(self) -> None:
+        consumers = self.source.policy.consumers
+        self.source.change_policy(
+            consumers=tuple(c._replace(copy_number=c.copy_number + 1) for c in consumers)
+        )
 
     def take(self, start: bytes | None = None) -> ChangePage | None:
         if start is None:
@@ -157,11 +166,15 @@ class Regions:
 
     def disturb(self, steps: int, *, has_source: bool = True) -> None:
         source, mirror = self.source, self.mirror
-        acts = {self.deliver: 40, self.write_to_mirror: 1, mirror.expire: 2}
+        acts: dict[Callable[[], object], float] = {
+            self.deliver: 40,
+            self.write_to_mirror: 1,
+            mirror.expire: 2,
+        }
         for side in (source, mirror) if has_source else (mirror,):
             acts |= {side.split: 2, side.merge: 2, side.snapshot: 1, side.learn: 4}
         if has_source:
-            acts |= {self.write: 25, self.take: 10, source.expire: 3}
+            acts |= {self.write: 25, self.take: 10, source.expire: 3, self.copy_again: 0.3}
         for act in self.rng.choices(list(acts), list(acts.values()), k=steps):
             source.stamp = mirror.stamp = source.stamp + 1
             act()
@@ -230,7 +243,10 @@ def run(seed: int) -> Counter[str]:
     """Counts what has happened. Raises AssertionError."""
     regions = Regions(seed)
     try:
-        with patch.object(limits, "DELETE_VISITS_MAX", VISITS_MAX):
+        with (
+            patch.object(limits, "DELETE_VISITS_MAX", VISITS_MAX),
+            patch.multiple(buckets, BUCKET_KEYS_MAX=BUCKET_KEYS_MAX, _JOIN_KEYS_MAX=BUCKET_KEYS_MAX - 1),
+        ):
             regions.run()
     except AssertionError as problem:
         problem.add_note(f"repeat with: python -m tests.property.mirror_runs {seed} {seed + 1}")
