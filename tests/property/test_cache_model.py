@@ -9,7 +9,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run, UnknownEntryError
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
-from holdfast_node.cache.policy import Eviction, Policy, Size
+from holdfast_node.cache.policy import NO_MIRROR, Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -105,6 +105,7 @@ POLICIES = st.builds(
     epoch=st.just(0),
     consumers=st.just(()),
     queue_bytes_max=st.just(0),
+    mirror=st.just(NO_MIRROR),
 ).map(lambda policy: policy.with_slice(policy.slice, policy.budget_bytes))
 
 
