@@ -13,6 +13,7 @@ import pytest
 import sqlalchemy as sql
 from holdfast import EventKind
 from holdfast.changes import Change
+from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast_worker.write_behind import storing
 from holdfast_worker.write_behind.dialect import Unusable
 from holdfast_worker.write_behind.mapping import Mapping, column_of, fields_of, table_of
@@ -187,6 +188,16 @@ def test_sqlite_stores_a_value_unchanged_or_not_at_all(database):
         "BOOLEAN": {"true": "1", '"no"': None},
         "TEXT": {'"007"': "007", "1.10": "1.10"},
     })  # fmt: skip
+
+
+@sqlite
+def test_a_value_that_breaks_its_reader_is_refused(database):
+    """Anybody who may write the key can forge a document."""
+    worker = database.worker(creates=True, devices=True)
+    forged = b"\xffD\x01" + DeviceRecord(created_ms=1 << 63).SerializeToString()
+    reasons = database.store(worker, {"forged": forged, "text": "{}"})
+    assert "cannot be read" in reasons["forged"]
+    assert "no device document" in reasons["text"]
 
 
 @postgresql

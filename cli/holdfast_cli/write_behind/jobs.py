@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import click
 import msgspec
 from holdfast.changes import Consumer
+from holdfast.client import Client
 from holdfast.errors import HoldfastError
 from holdfast_worker import store
 from holdfast_worker.records import Job
@@ -74,9 +75,9 @@ async def create(options: Options, request: Request) -> Outcome:
             name, prefix=prefix, stores=True, copies=request.copy, bytes_max=request.queue_size
         )
         settings = Settings(
-            mapping=wanted, prefix=prefix_text(prefix), consumer_id=consumer.id, incarnation=consumer.incarnation,
+            mapping=wanted, prefix=prefix_text(prefix), consumer_id=consumer.id,
+            incarnation=consumer.incarnation, queue_bytes=request.queue_size,
             copy="careful" if request.copy else "none", creates_table=request.create_table,
-            queue_bytes=request.queue_size,
         )  # fmt: skip
         try:
             entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
@@ -89,7 +90,7 @@ async def create(options: Options, request: Request) -> Outcome:
                 await jobs.delete(job)
                 await client.changes.drop(name, discard=True)
                 raise CommandError(f"{await tracking.problem_of(jobs, entry)}. No job was created")
-        return await _outcome(jobs, entry, waits=not request.no_wait)
+        return await _outcome(client, entry, waits=not request.no_wait)
 
 
 def _mapping_of(request: Request) -> mapping.Mapping:
@@ -121,9 +122,12 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             _confirm_deletion(job, settings, old, confirm)
             await changes.drop(job.consumer, discard=True)
         consumer = await changes.create(
-            job.consumer, prefix=prefix, stores=True, bytes_max=old.bytes_max if old else settings.queue_bytes,
+            job.consumer,
+            prefix=prefix,
+            stores=True,
             copies=bool(old and old.copies and trust != "database"),
-        )  # fmt: skip
+            bytes_max=old.bytes_max if old else settings.queue_bytes,
+        )
         if trust == "database":
             note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
         elif trust == "both" and old is None:
@@ -136,7 +140,7 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
         if waits and (entry := await tracking.settled(jobs, job)).phase in {"retrying", "stopped"}:
             problem = await tracking.problem_of(jobs, entry)
             raise CommandError(f"the decision is saved, but job {job.path} is {entry.phase}: {problem}")
-        return await _outcome(jobs, entry, waits=waits)
+        return await _outcome(client, entry, waits=waits)
 
 
 def _confirm_deletion(job: Job, settings: Settings, consumer: Consumer | None, confirm: str | None) -> None:
@@ -161,10 +165,12 @@ def _plain(settings: Settings) -> dict[str, Any]:
     return msgspec.json.decode(msgspec.json.encode(settings), type=dict)
 
 
-async def _outcome(jobs: Jobs, entry: Entry, *, waits: bool) -> Outcome:
-    settings = msgspec.convert(entry.job.settings, Settings)
+async def _outcome(client: Client, entry: Entry, *, waits: bool) -> Outcome:
+    jobs, settings = Jobs(client), msgspec.convert(entry.job.settings, Settings)
     if waits and settings.copy != "none" and entry.phase != "waiting":
         entry = await _copied(jobs, entry.job)
+        if (await client.changes.take(entry.job.consumer, refused=True, limit=1)).changes:
+            note(f"warning: some rows were refused: see `holdfast write-behind refused {entry.job.path}`")
     keys = f"the keys at {bytes_text(settings.prefix_bytes)}" if settings.prefix else "all keys"
     stores = "stores" if entry.phase == "running" else "will store"
     text = f"job {entry.job.path} {stores} {keys} in table {settings.mapping.label}"
@@ -192,8 +198,7 @@ async def _copied(jobs: Jobs, job: Job) -> Entry:
     if entry is None or entry.phase != "running":
         why = f"is {entry.phase}: {await tracking.problem_of(jobs, entry)}" if entry else "was deleted"
         raise CommandError(f"the copy has not ended, as job {job.path} {why}".removesuffix(": "))
-    copied = count_text((await jobs.state(job)).get("copied", 0), "key")
-    note(f"the copy has ended after {copied}; `holdfast write-behind refused {job.path}` lists any refusals")
+    note(f"the copy has ended after {count_text((await jobs.state(job)).get('copied', 0), 'key')}")
     return entry
 
 

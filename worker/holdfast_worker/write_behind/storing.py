@@ -27,6 +27,8 @@ PARTS: Final = 8
 """A transaction that fails because of a row is repeated in so many parts."""
 ORDER_PAUSES_S: Final = (0.0, 0.1)
 """Before further tries of rows that may need another row first, which another job may be storing."""
+FEW_ROWS: Final = 64
+"""More are tried again at once only if the try before has stored a row."""
 _TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
@@ -44,8 +46,9 @@ class Storing:
         rows = await self.call(partial(self._rows_of, changes, refusals))
         await self._isolate(rows, refusals)
         for pause_s in ORDER_PAUSES_S if is_new else ORDER_PAUSES_S[:1]:
+            has_stored = any(row.key not in refusals for row in rows)
             rows = [row for row in reversed(rows) if row.key in refusals and refusals[row.key].may_be_order]
-            if not rows:
+            if not rows or (len(rows) > FEW_ROWS and not has_stored):
                 break
             await asyncio.sleep(pause_s)
             for row in rows:
@@ -106,8 +109,8 @@ class Storing:
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
-            except RecursionError:
-                refusals[key] = Refusal("the value is nested too deeply")
+            except Exception as problem:  # noqa: BLE001 - no value may hold up the others
+                refusals[key] = Refusal(f"the value cannot be read: {problem}")
         return removals + rows
 
     async def call(self, function: Callable[[], T]) -> T:
