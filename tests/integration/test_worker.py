@@ -234,6 +234,10 @@ def test_delete_asks_before_it_discards_changes(cluster, keys):
     assert cluster.run("job delete queued --confirm queued")["discarded"] == 1
     assert keys.changes.list() == []
 
+    create(cluster, "mirror", kind="mirror", paused=True)
+    assert "`holdfast mirror delete default`" in str(cluster.run("job delete mirror", 2))
+    cluster.run("job delete mirror --confirm mirror")
+
 
 def test_a_restore_brings_jobs_back_paused(cluster, keys, running, tmp_path):
     """Also under a running worker. Done jobs stay done, and jobs of the cluster are never replaced."""

@@ -12,14 +12,16 @@ class Kind(NamedTuple):
         module: has `async def work(run: Run) -> None`; see run.py.
         destination: the type of destination that its jobs need. Empty: none.
         format: the newest version of its settings that the module understands.
+        deleted_by: the command that deletes its jobs with what they have in another cluster. Empty: none.
     """
 
     module: str
     destination: str = ""
     format: int = 1
+    deleted_by: str = ""
 
 
 KINDS: Final = {
     "write-behind": Kind("holdfast_worker.write_behind.job", "database"),
-    "mirror": Kind("holdfast_worker.mirror.job", "cluster"),
+    "mirror": Kind("holdfast_worker.mirror.job", "cluster", deleted_by="holdfast mirror delete"),
 }

@@ -17,7 +17,7 @@ from holdfast_worker.store import Jobs, decoded, entry_of
 from holdfast_cli.commands import Options
 from holdfast_cli.data.client import open_client
 
-PAUSED = "jobs are restored paused, and without their queues: see `holdfast job list`"
+PAUSED = "jobs are restored paused, and without the changes that were queued: see `holdfast job list`"
 KEPT = "this cluster has jobs, so those of the backup are not restored"
 
 

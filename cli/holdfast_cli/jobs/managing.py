@@ -13,6 +13,7 @@ import msgspec
 from holdfast.changes import Backlog
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import NAMESPACE
+from holdfast_worker.kinds import KINDS
 from holdfast_worker.records import Job, now_ms
 from holdfast_worker.store import Entry, Jobs
 
@@ -119,6 +120,12 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
         job = entry.job
         if confirm not in {None, job.name, job.path}:
             raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was deleted")
+        command = KINDS[job.kind].deleted_by if job.kind in KINDS else ""
+        if command and confirm is None and entry.phase != "done":
+            raise click.UsageError(
+                f"job {job.path} has its queue in another cluster: `{command} {job.namespace}` deletes both."
+                f" To delete only the job, add --confirm {job.name}"
+            )
         options.note_cluster()
         discarded = await _drop_consumer(jobs, entry, is_confirmed=confirm is not None)
         if entry.holder and not entry.flaw and (holder := (await _pause(jobs, job, RELEASE_S)).holder):
