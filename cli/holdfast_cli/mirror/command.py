@@ -27,23 +27,23 @@ QUEUE_BYTES = (1 << 20, 1 << 40)
 
 EXAMPLES = """
 # Keep a copy of two namespaces of region eu in region us
-$ holdfast --context us mirror create shop devices --from eu
-$ holdfast --context us mirror status
+$ holdfast mirror create shop devices --from eu --context us
+$ holdfast mirror status --context us
 
 # Region eu is lost
-$ holdfast --context us mirror promote shop devices
+$ holdfast mirror promote shop devices --context us
 
 # It is back
-$ holdfast --context eu mirror reverse shop devices --from us
-$ holdfast --context eu mirror promote shop devices --planned
+$ holdfast mirror reverse shop devices --from us --context eu
+$ holdfast mirror promote shop devices --planned --context eu
 """
 
 _CREATE = """
 # Workers of us reach eu as their destination eu
-$ holdfast --context us mirror create shop devices --from eu
+$ holdfast mirror create shop devices --from eu --context us
 
 # The source was restored, and is right: copy it again
-$ holdfast --context us mirror create shop --from eu --overwrite
+$ holdfast mirror create shop --from eu --overwrite --context us
 """
 
 _STATUS = """
@@ -56,20 +56,20 @@ $ holdfast mirror status shop --max-lag 2s -o json
 
 _PROMOTE = """
 # The source is lost
-$ holdfast --context us mirror promote shop devices
+$ holdfast mirror promote shop devices --context us
 
 # The source is alive: hand over without loss
-$ holdfast --context us mirror promote shop devices --planned
+$ holdfast mirror promote shop devices --planned --context us
 """
 
 _REVERSE = """
 # eu is back, and becomes the mirror of us
-$ holdfast --context eu mirror reverse shop devices --from us --save old-values
+$ holdfast mirror reverse shop devices --from us --save old-values --context eu
 """
 
 _DELETE = """
 # Stop following; the copy stays
-$ holdfast --context us mirror delete shop
+$ holdfast mirror delete shop --context us
 """
 
 

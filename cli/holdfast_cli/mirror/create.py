@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 import click
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.placement_pb2 import Namespace
+from holdfast.v1.types_pb2 import Consumer
 from holdfast_worker import store
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.records import DEFAULT_DESTINATION, Job
@@ -57,9 +58,8 @@ class _Pair(NamedTuple):
 
     @property
     def consumer(self) -> str:
-        """Its name at the source. Two clusters may have the same name."""
-        cluster = re.sub(r"[^a-z0-9._-]", "-", self.here.cluster_id.lower())[:40]
-        return f"{KIND}-{cluster}-{self.here.incarnation:x}"
+        """Its name at the source."""
+        return _consumer_name(self.here)
 
     @property
     def is_following(self) -> bool:
@@ -72,19 +72,22 @@ class _Pair(NamedTuple):
         return (mirror.incarnation, mirror.consumer_id) in known
 
     @property
-    def old_consumer(self) -> str | None:
+    def old_consumer(self) -> Consumer | None:
         """The consumer here through which the source has followed this cluster."""
-        mirror, consumers = self.theirs.mirror, self.ours.consumers if self.ours else ()
-        if mirror.role != Role.ROLE_PROMOTED:
-            return None
-        found = (
-            each.name for each in consumers if each.id == mirror.consumer_id and each.name.startswith(KIND)
-        )
-        return next(found, None)
+        found = (each for each in (self.ours.consumers if self.ours else ()) if each.name.startswith(KIND))
+        # A restore changes the id here, and one of the other cluster changes the name.
+        name, number = _consumer_name(self.source), self.theirs.mirror.consumer_id
+        return next((each for each in found if each.name == name or each.id == number), None)
 
     @property
     def layout(self) -> dict[str, Any]:
         return {name: getattr(self.theirs, name) for name in ("hashed", "unit_parts", "unit_separator")}
+
+
+def _consumer_name(mirror: Side) -> str:
+    """Two clusters may have the same name."""
+    cluster = re.sub(r"[^a-z0-9._-]", "-", mirror.cluster_id.lower())[:40]
+    return f"{KIND}-{cluster}-{mirror.incarnation:x}"
 
 
 async def create(options: Options, names: tuple[str, ...], asked: Asked) -> list[dict[str, Any]]:
@@ -193,7 +196,7 @@ def _own_problem(pair: _Pair, asked: Asked) -> str:
         return f"the promotion of {name} here is not complete: repeat `holdfast mirror promote {name}`"
     if pair.old_consumer and not asked.overwrite:
         return f"{name} here is the old primary of {asked.source}: use `holdfast mirror reverse`"
-    if others := [each.name for each in ours.consumers if each.name != pair.old_consumer]:
+    if others := [each.name for each in ours.consumers if each != pair.old_consumer]:
         return (
             f"namespace {name} here has consumers ({', '.join(others)}), and a mirror can have none: delete"
             " their jobs or mirrors, or drop them with `holdfast consumer drop`"
@@ -248,10 +251,12 @@ async def _give_way(pair: _Pair, ours: Namespace, folder: Path) -> dict[str, Any
     here, name = pair.here, pair.here.namespace
     if ours.mirror.role != Role.ROLE_FOLLOWING:
         await here.mirrors("SetSuccessor", peer=pair.source.peer, timeout_s=STEP_S)
-    elif lag_s(await here.status()) is None:  # it has never had a write of its own since its keys were saved
+    elif lag_s(await here.status()) is None:
+        note(f"{name}: no value is saved, because an incomplete copy cannot be read")
         return dict(replaced.NOTHING)
     # After a restore or recovery, the queue does not tell what was mirrored.
-    consumer = pair.old_consumer if pair.theirs.mirror.incarnation == here.incarnation else None
+    old, followed = pair.old_consumer, (pair.theirs.mirror.incarnation, pair.theirs.mirror.consumer_id)
+    consumer = old.name if old and followed == (here.incarnation, old.id) else None
     with ProgressDisplay(f"comparing {name}", is_quiet=True) as display:
         counts = await replaced.save(
             here, pair.source, consumer, folder, lambda done: display.show(done, ours.keys, f"{done} keys")
@@ -264,14 +269,16 @@ async def _give_way(pair: _Pair, ours: Namespace, folder: Path) -> dict[str, Any
         )
     else:
         note(f"{name}: the copy overwrites and deletes nothing")
-    if pair.old_consumer:
-        await here.client.changes.drop(pair.old_consumer, discard=True, timeout_s=STEP_S)
+    if old:
+        await here.client.changes.drop(old.name, discard=True, timeout_s=STEP_S)
     return counts
 
 
 async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked, destination: str) -> Job:
     mirror, stored = (await pair.here.status()).mirror, pair.stored
     kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
+    if stored and stored.settings.source == asked.source and not asked.destination:
+        destination = stored.entry.job.destination
     settings = Settings(
         source=asked.source,
         cluster_id=pair.source.cluster_id,

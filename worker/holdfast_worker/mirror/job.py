@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2, types_pb2
@@ -28,6 +28,7 @@ RENEW_S: Final = 1.0
 RENEWALS: Final = 6
 """In the time after which the source would refuse writes."""
 _PROMOTED: Final = (Role.ROLE_PROMOTING, Role.ROLE_PROMOTED)
+_SOURCE: Final = (Role.ROLE_LEASED, Role.ROLE_SUPERSEDED)
 
 
 async def work(run: Run) -> None:
@@ -51,16 +52,11 @@ class _Job:
             except HoldfastError as problem:
                 if await self._is_following():
                     raise RetryError(f"cannot follow {self._run.job.destination}: {problem}") from None
+        unmeasured: dict[str, Any] = {"done": None, "total": None, "lag_s": None}
         while why := await self._tell_of_successor():
-            self._run.report(
-                doing="waiting for the old primary",
-                done=None,
-                total=None,
-                lag_s=None,
-                details={"problem": why},
-            )
+            self._run.report(doing="waiting for the old primary", details={"problem": why}, **unmeasured)
             await asyncio.sleep(TELL_S)
-        self._run.report(doing="promoted", done=None, total=None, lag_s=None, details={})
+        self._run.report(doing="promoted", details={}, **unmeasured)
 
     # ---- following ----
 
@@ -72,7 +68,7 @@ class _Job:
     def _follows(self, mirror: types_pb2.Mirror) -> bool:
         settings = self._settings
         is_ours = (mirror.incarnation, mirror.consumer_id) == (settings.incarnation, settings.consumer_id)
-        if is_ours and mirror.role in _PROMOTED:
+        if mirror.role in _SOURCE or (is_ours and mirror.role in _PROMOTED):
             return False
         if not is_ours or mirror.role != Role.ROLE_FOLLOWING:
             raise StoppedError(
@@ -190,6 +186,9 @@ class _Job:
         try:
             namespace = self._mirror.namespace
             async with self._destination.connect(namespace=namespace, timeout_s=CONNECT_S) as client:
+                ours = await self._mirror.describe()
+                if ours is None or ours.mirror.role not in _PROMOTED:  # the way back has begun
+                    return ""
                 return await fence_old_primary(Side(client), self._mirror, self._settings)
         except HoldfastError as problem:
             is_silent = problem.reason in {Reason.DEADLINE, Reason.STOPPED}
