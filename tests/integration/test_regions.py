@@ -21,7 +21,7 @@ from holdfast_cli.app import root
 
 from tests.certificates import variables
 from tests.integration.command_line import Holdfast, end
-from tests.integration.process_cluster import eventually
+from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
 
 EMPTY = ("lost", "leased", "empty")
@@ -173,6 +173,12 @@ def test_create_refuses_keys_itself_a_circle_and_the_wrong_direction(regions):
     assert us.content("full") == {b"k": b"us"}
 
 
+def test_create_refuses_a_cluster_below_the_feature_level(regions, tmp_path):
+    """It names the command that helps."""
+    with running(tmp_path, nodes=1, extra="initial_level = 3") as old:
+        assert "upgrade --finalize" in regions[1].refuses(f"mirror create default --from {old.endpoints}")
+
+
 def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
     """The handover needs no worker, and is safe to repeat."""
     eu, us = regions
@@ -275,3 +281,17 @@ def test_a_source_that_returns_empty_stops_the_job_and_the_mirror_keeps_its_keys
     assert us.content("empty") == {}
     eu(f"load {row['file']} -n empty")
     eventually(lambda: us.content("empty") == {b"k": b"precious"}, "the saved file can be loaded")
+
+
+def test_a_rebuilt_old_primary_that_was_fenced_can_become_the_mirror(regions):
+    """It has no keys, so it needs no --overwrite."""
+    eu, us = regions
+    eu("namespace create rebuilt")
+    us("mirror create rebuilt --from eu --no-wait")
+    assert "first copy" in us.refuses("mirror promote rebuilt")
+    assert us("mirror promote rebuilt --force")[0]["source_fenced"]
+    [consumer] = eu("consumer list -n rebuilt")
+    assert "mirror reverse" in eu.refuses("mirror create rebuilt --from us")
+    eu(f"consumer drop {consumer['name']} -n rebuilt")
+    eu("mirror create rebuilt --from us --no-wait")
+    assert eu.status("rebuilt")["source"] == "us"

@@ -19,7 +19,7 @@ from holdfast.v1.placement_pb2 import Namespace
 from holdfast.v1.types_pb2 import Consumer
 from holdfast_worker import store
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
-from holdfast_worker.records import DEFAULT_DESTINATION, Job
+from holdfast_worker.records import DEFAULT_DESTINATION, Job, Progress
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.jobs import tracking
@@ -157,7 +157,7 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
             if problem.reason is not Reason.CONDITION_FAILED:
                 raise
             raise refusal(
-                f"{problem.message}. To replace its keys, add --overwrite; those that differ are saved first"
+                f"{problem.message}. The option is --overwrite, which first saves the keys that differ"
             ) from None
     return pair
 
@@ -210,9 +210,10 @@ def _own_problem(pair: _Pair, asked: Asked) -> str:
 async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
     """Returns what the copy replaces."""
     source, counts = pair.source, dict(replaced.NOTHING)
+    overwrites = asked.overwrite and pair.ours is not None and not pair.is_following
     if pair.ours is None:
         await _create_namespace(pair)
-    elif asked.overwrite and not pair.is_following:
+    elif overwrites:
         counts = await _give_way(pair, pair.ours, asked.folder)
     if not pair.is_following:  # what an earlier consumer has confirmed may not be here
         earlier = pair.stored and consumer_in(pair.theirs, pair.stored.settings)
@@ -222,13 +223,27 @@ async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
     consumer = await source.client.changes.create(
         pair.consumer, copies=True, starts_over=True, bytes_max=asked.queue_bytes, timeout_s=STEP_S
     )
-    await _follow(pair, consumer_id=consumer.id, overwrite=asked.overwrite and not pair.is_following)
+    await _follow(pair, consumer_id=consumer.id, overwrite=overwrites)
     return counts
 
 
 async def _follow(pair: _Pair, **fields: Any) -> None:
-    source = {"peer": pair.source.peer, "incarnation": pair.source.incarnation}
-    await pair.here.mirrors("Follow", timeout_s=STEP_S, **source, **pair.layout, **fields)
+    fields |= {"peer": pair.source.peer, "incarnation": pair.source.incarnation, **pair.layout}
+    try:
+        await pair.here.mirrors("Follow", timeout_s=STEP_S, **fields)
+    except HoldfastError as problem:
+        # The job of a promoted mirror also fences a cluster that was built anew in place of its source.
+        if problem.field != "role" or not await _is_fenced_and_empty(pair.here):
+            raise
+        await pair.here.mirrors("Follow", timeout_s=STEP_S, **fields | {"overwrite": True})
+
+
+async def _is_fenced_and_empty(here: Side) -> bool:
+    if (await here.status()).mirror.role != Role.ROLE_SUPERSEDED:
+        return False
+    async for _ in here.client.scan(keys_only=True):
+        return False
+    return True
 
 
 async def _create_namespace(pair: _Pair) -> None:
@@ -301,24 +316,21 @@ async def _wait_for_copy(clusters: Clusters, job: Job) -> None:
     name, worked_at = job.namespace, time.monotonic()
     with ProgressDisplay(f"copying {name}") as display:
         while entry := await clusters.jobs.get(name, KIND):
-            progress = entry.status.progress if entry.status and entry.phase == "running" else None
-            if progress and progress.doing == "following":
+            progress = entry.progress or Progress()
+            if entry.phase != "running":
+                why = await tracking.problem_of(clusters.jobs, entry)
+            elif progress.doing == "following":
                 display.print(f"{name} is copied, and follows {job.settings['source']}")
                 return
-            if progress and not progress.details.get("problem"):
+            elif not (why := progress.details.get("problem", "")):
                 done, total, worked_at = progress.done or 0, progress.total or 0, time.monotonic()
-                display.show(done, total, f"{100 * done // max(total, 1)} % of {count_text(total, 'key')}")
-            patience_s = tracking.START_S if entry.phase == "waiting" else STALLED_S
-            if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + patience_s:
-                why = (
-                    progress.details.get("problem")
-                    if progress
-                    else await tracking.problem_of(clusters.jobs, entry)
-                )
-                raise CommandError(
-                    f"{name} is a mirror, but is not being copied. Its job is {entry.phase}:"
-                    f" {why or 'no cause is known'}"
-                )
+                if total:
+                    display.show(done, total, f"{100 * done // total} % of {count_text(total, 'key')}")
+            if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + STALLED_S:
+                cause = f"Its job is {entry.phase}" + (f": {why}" if why else "")
+                raise CommandError(f"{name} is a mirror, but is not being copied. {cause}")
+            if why:
+                display.show(0, 1, why)
             await asyncio.sleep(POLL_S)
     raise CommandError(f"job {job.path} was deleted meanwhile")
 

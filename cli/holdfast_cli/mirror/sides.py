@@ -80,7 +80,7 @@ def check_level(side: Side, which: str) -> None:
     if side.level < LEVEL:
         raise refusal(
             f"{which} ({side.peer}) is at feature level {side.level}, and a mirror needs {LEVEL}: upgrade its"
-            " nodes, then run `holdfast cluster upgrade finalize` there"
+            " nodes, then run `holdfast cluster upgrade --finalize` there"
         )
 
 

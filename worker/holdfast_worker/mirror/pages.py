@@ -13,7 +13,7 @@ import random
 import time
 from collections.abc import Callable
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._shared import retry
 from holdfast.changes import ChangePage, Consumer, Round
@@ -23,7 +23,11 @@ from holdfast.v1 import placement_pb2
 
 from holdfast_worker.mirror.side import Side
 
-RANGES_MAX: Final = 64
+RANGES_MIN, RANGES_MAX = 8, 64
+"""So many are under way in a copy of one shard, and with many shards."""
+PAGES_A_SECOND: Final = 128
+ROUND_S: Final = (0.1, 0.2)
+BEAT_S: Final = (0.15, 1.0)
 PAGE_KEYS_MAX: Final = 1000
 PAGES_BYTES: Final = 8 << 20
 """One page of each range, together. A page is in memory several times, and the next one is read ahead."""
@@ -32,6 +36,7 @@ KEY_BYTES_MIN: Final = 512
 APPLY_S: Final = 10.0
 PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
+Number = TypeVar("Number", int, float)
 
 
 class Pace(NamedTuple):
@@ -52,10 +57,13 @@ class Pace(NamedTuple):
         """Sizes count in powers of two, so the pace seldom changes."""
         shards = 1 << (max(source.shards, 1) - 1).bit_length()
         key_bytes = 1 << (max(source.bytes // max(source.keys, 1), KEY_BYTES_MIN) - 1).bit_length()
-        limit = PAGES_BYTES // key_bytes // min(max(shards, 8), RANGES_MAX)
-        return cls(
-            max(1, min(limit, PAGE_KEYS_MAX)), min(max(shards / 128, 0.1), 0.2), min(shards / 128, 1.0)
-        )
+        limit = PAGES_BYTES // key_bytes // _within(shards, RANGES_MIN, RANGES_MAX)
+        spread_s = shards / PAGES_A_SECOND
+        return cls(_within(limit, 1, PAGE_KEYS_MAX), _within(spread_s, *ROUND_S), _within(spread_s, *BEAT_S))
+
+
+def _within(value: Number, least: Number, most: Number) -> Number:
+    return max(least, min(value, most))
 
 
 class Pages:

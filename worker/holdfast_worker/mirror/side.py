@@ -13,6 +13,8 @@ from holdfast.v1 import access_pb2, mirrors_pb2, placement_pb2, types_pb2
 KIND: Final = "mirror"
 """Also the name of the job: a namespace has one source."""
 PEER_BYTES_MAX: Final = 256
+STATUS_S: Final = 15.0
+"""It waits for every shard."""
 Role: Final = types_pb2.Mirror.Role
 
 _MODULES: Final = {"Access": access_pb2, "Mirrors": mirrors_pb2, "Placement": placement_pb2}
@@ -95,7 +97,7 @@ class Side:
 
     async def status(self) -> mirrors_pb2.MirrorsStatusResponse:
         """Its role, and how complete each of its shards is."""
-        answer: mirrors_pb2.MirrorsStatusResponse = await self.mirrors("Status")
+        answer: mirrors_pb2.MirrorsStatusResponse = await self.mirrors("Status", timeout_s=STATUS_S)
         return answer
 
     async def mirrors(self, method: str, **fields: Any) -> Any:
