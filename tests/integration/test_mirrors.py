@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from contextlib import closing
+from functools import partial
 
 import grpc
 import holdfast
@@ -16,6 +17,7 @@ from holdfast import Level, Reason
 from holdfast._shared.protocol import wire
 from holdfast.v1 import cache_pb2, changes_pb2, placement_pb2
 from holdfast.v1 import mirrors_pb2 as pb
+from holdfast.v1.cache_pb2_grpc import WatchStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
 from holdfast.v1.mirrors_pb2_grpc import MirrorsStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
@@ -182,6 +184,14 @@ def test_expiry_watches_and_near_caches_of_a_mirror(cluster, pair_of):
     """Keys outlive their time until the promotion, which ends watches. A near cache adds the mirror's age."""
     pair = pair_of("time")
     pair.follow()
+    request = cache_pb2.WatchRequest(
+        watch=1, start={"namespace": "time-us", "range": {}, "or_snapshot": True}
+    )
+    with cluster.nodes[1].channel() as channel:
+        watch = partial(WatchStub(channel).Watch, **WAITING)
+        eventually(
+            lambda: next(watch(iter([request]))).cancelled.reason == Reason.LAGGING, "a refused snapshot"
+        )
     pair.source.put("kept", "1")
     pair.source.put("brief", "1", ttl_ms=60_000)
     taken = pair.take()

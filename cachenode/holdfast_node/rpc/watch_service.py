@@ -204,6 +204,8 @@ class WatchStream:
         shard = routing.locate_range(namespace, places)
         if isinstance(shard, HoldfastError):
             raise shard
+        if start.or_snapshot:
+            shard.check_complete()
         point = self._point_of(start, shard)
         watch = _Watch(number, shard, scan, has_text=start.text)
         if counted_in is not None:

@@ -324,6 +324,12 @@ class Shard:
         deadline = self.clock.monotonic() + PROOF_S
         self._reads.read(Level.LINEARIZABLE, 0, False, [], None, deadline, read)
 
+    def check_complete(self) -> None:
+        """Raises LAGGING if it is a mirror whose copy is not complete."""
+        served = self.state.served_as(self.entry.range, self.latest_ms(), Level.ANY, 0)
+        if isinstance(served, HoldfastError):
+            raise served
+
     def proven_age_ms(self) -> int | None:
         """An upper bound of the state's age. None also under a Seal: other groups may take writes by now."""
         may_have_successor = self.state.policy.mirror.silence_ms and self.state.refuses_writes_at(

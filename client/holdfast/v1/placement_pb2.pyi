@@ -1794,7 +1794,7 @@ class Namespace(_message.Message):
     """
     home: _builtins.int
     """Only in answers and backups: tells its device documents from copies that were written elsewhere. 0: it was created
-    before feature level 4.
+    with its cluster, or before feature level 4.
     """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
