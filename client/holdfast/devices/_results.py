@@ -6,7 +6,7 @@ import copy
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.section import Stamp
@@ -27,8 +27,19 @@ class Section(dict[str, Any]):
     stamps: dict[str, Stamp]
 
 
+class _Aged:
+    """The age is no field, because programs may store or compare the fields that there are."""
+
+    age_ms: int = 0
+
+    def _aged(self, age_ms: int) -> Self:
+        if age_ms:
+            object.__setattr__(self, "age_ms", age_ms)
+        return self
+
+
 @dataclass(frozen=True)
-class Device:
+class Device(_Aged):
     """A device's document. Times are ms since 1970.
 
     Attributes:
@@ -45,11 +56,10 @@ class Device:
     delta: dict[str, Any]
     created_ms: int
     heard_ms: int | None
-    age_ms: int = 0
 
 
 @dataclass(frozen=True)
-class Changes:
+class Changes(_Aged):
     """What a device has missed. False if that is nothing.
 
     Attributes:
@@ -64,7 +74,6 @@ class Changes:
     point: str
     full: bool = False
     missing: bool = False
-    age_ms: int = 0
 
     def applied_to(self, settings: Mapping[str, Any]) -> dict[str, Any]:
         """The settings after these changes, as a new dict."""
@@ -78,7 +87,8 @@ class Changes:
 
 def changes_of(message: Any) -> Changes:
     is_missing = getattr(message, "missing", False)
-    return Changes(json.loads(message.patch or "{}"), message.point, message.full, is_missing, message.age_ms)
+    changes = Changes(json.loads(message.patch or "{}"), message.point, message.full, is_missing)
+    return changes._aged(message.age_ms)
 
 
 def device_of(message: Any, age_ms: int) -> Device:
@@ -91,8 +101,7 @@ def device_of(message: Any, age_ms: int) -> Device:
         json.loads(message.delta),
         message.created_ms,
         message.heard_ms or None,
-        age_ms,
-    )
+    )._aged(age_ms)
 
 
 def _section(message: Any) -> Section:
