@@ -169,6 +169,7 @@ def test_what_cannot_become_a_mirror_is_refused(cluster, pair_of):
     assert refusal(pair.call, "Promote").field == "role"
     pair.mirror.put("still writable", "", ttl_ms=10)
     eventually(lambda: not content(pair.mirror), "the expiry")
+    pair.call("SetSuccessor", peer="eu")  # as a rebuilt primary is told by its successor
     assert pair.follow().mirror == pair.follow().mirror
     assert refusal(pair.follow, consumer_id=999).field == "role"
     assert refusal(pair.follow, namespace="bad-eu", consumer_id=999).field == "consumers"

@@ -123,7 +123,7 @@ class RoleCalls:
             raise wrong_role(before.name, before.mirror, ": a new copy needs a new consumer")
         await self._set(leading, before, wanted, dry_run=True)
         if not request.overwrite:
-            if before.mirror.role:
+            if before.mirror.role not in (Role.NONE, Role.SUPERSEDED):
                 raise wrong_role(before.name, before.mirror, ": ask to overwrite it")
             await self._check_empty(leading, before)
         if request.dry_run:
@@ -134,7 +134,7 @@ class RoleCalls:
                 await self._check_empty(leading, space)  # a write may have been under way
             except HoldfastError as problem:
                 if problem.field == "overwrite":
-                    await self._set(leading, space, NO_MIRROR, home=before.home)
+                    await self._set(leading, space, before.mirror, home=before.home)
                 raise
         return await self._status(leading, request)
 
