@@ -228,22 +228,8 @@ async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
 
 
 async def _follow(pair: _Pair, **fields: Any) -> None:
-    fields |= {"peer": pair.source.peer, "incarnation": pair.source.incarnation, **pair.layout}
-    try:
-        await pair.here.mirrors("Follow", timeout_s=STEP_S, **fields)
-    except HoldfastError as problem:
-        # The job of a promoted mirror also fences a cluster that was built anew in place of its source.
-        if problem.field != "role" or not await _is_fenced_and_empty(pair.here):
-            raise
-        await pair.here.mirrors("Follow", timeout_s=STEP_S, **fields | {"overwrite": True})
-
-
-async def _is_fenced_and_empty(here: Side) -> bool:
-    if (await here.status()).mirror.role != Role.ROLE_SUPERSEDED:
-        return False
-    async for _ in here.client.scan(keys_only=True):
-        return False
-    return True
+    source = {"peer": pair.source.peer, "incarnation": pair.source.incarnation}
+    await pair.here.mirrors("Follow", timeout_s=STEP_S, **source, **pair.layout, **fields)
 
 
 async def _create_namespace(pair: _Pair) -> None:

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2, types_pb2
 
 from holdfast_worker.destinations import Cluster
@@ -191,8 +191,7 @@ class _Job:
                     return ""
                 return await fence_old_primary(Side(client), self._mirror, self._settings)
         except HoldfastError as problem:
-            is_silent = problem.reason in {Reason.DEADLINE, Reason.STOPPED}
-            return f"the old primary {'does not answer' if is_silent else 'cannot be told'}: {problem}"
+            return f"the old primary is not fenced yet: {problem}"
 
 
 async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> str:
