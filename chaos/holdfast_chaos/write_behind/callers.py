@@ -26,7 +26,7 @@ from holdfast_chaos.write_behind.judge import Departure, Observed, Read, Wait
 PREFIX: Final = "row/"
 SLOTS: Final = [f"{number:02}" for number in range(16)]
 CLIENTS: Final = 3
-WRITERS, HOT_WRITERS, READERS = 32, 8, 4
+WRITERS, HOT_WRITERS, READERS = 32, 8, 16
 WAITS_MAX: Final = 32
 """Under way at a time."""
 PATIENT_S: Final = 60.0
@@ -35,11 +35,11 @@ _DEPARTURES: Final = {EventKind.EXPIRED: "expired", EventKind.EVICTED: "evicted"
 
 
 class Callers:
-    """See the module docstring. rate: writes a second, if every call were answered at once."""
+    """See the module docstring. rate: writes a second without `Cached`, if all were answered at once."""
 
     def __init__(self, database: Database, seen: Observed, rng: random.Random, rate: float) -> None:
         self._database, self._seen, self._rng = database, seen, rng
-        self._pause_s = (WRITERS + HOT_WRITERS + READERS) / rate
+        self._pause_s = (WRITERS + HOT_WRITERS) / rate
         self._numbers = itertools.count(1)
         self._is_ending = False
         self._waits: set[asyncio.Task[None]] = set()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import signal
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -241,6 +242,8 @@ class _Run:
         marks: set[int] = set()
 
         def has_grown() -> bool:
+            for process in (*self._cluster.nodes.values(), *self._workers):
+                _check_alive(process)
             with suppress(SQLAlchemyError):
                 marks.add(self._database.progress())
             return len(marks) > 1
@@ -259,9 +262,16 @@ class _Run:
                     return
 
 
+def _check_alive(process: NodeProcess) -> None:
+    """The harness ends processes only by SIGKILL."""
+    if process.status not in (None, -signal.SIGKILL):
+        last = process.log_tail().strip().rpartition("\n")[2]
+        raise NodeEndedError(f"{process.role} {process.number} ended by itself: {last}")
+
+
 async def _restart(process: NodeProcess, after_s: float) -> None:
-    if not process.kill():
-        raise NodeEndedError(f"{process.role} {process.number} ended by itself:\n{process.log_tail()}")
+    _check_alive(process)
+    process.kill()
     await asyncio.sleep(after_s)
     process.start()
     await process.ready()
