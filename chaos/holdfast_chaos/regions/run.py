@@ -116,7 +116,7 @@ class _Operator:
         for region in (eu, us):
             flags = [f"--{name.replace('_', '-')}={value}" for name, value in region.access.items()]
             environment = {"HOLDFAST_CONFIG": str(self._folder / "contexts.toml")}
-            await checked_cli("context", "add", region.name, "--timeout=20s", *flags, environment=environment)
+            await checked_cli("context", "add", region.name, *flags, environment=environment)
         self._say(f"\n== us gets a mirror of the namespace {NAMESPACE}.")
         await self._command(eu, f"namespace create {NAMESPACE} --noevict --cut order/50")
         await self._command(us, f"mirror create {NAMESPACE} --from eu")

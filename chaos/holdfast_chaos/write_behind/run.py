@@ -96,6 +96,7 @@ class _Run:
         self._options, self._cluster, self._workers, self._database = options, cluster, workers, database
         self._client, self._seen, self._say = client, seen, say
         self._begun, self._began_ms = 0, now_ms()
+        self._database_fault = asyncio.Lock()
 
     def _random(self, purpose: str) -> random.Random:
         return random.Random(f"{purpose} {self._options.seed}")
@@ -167,11 +168,23 @@ class _Run:
         worker = await self._holder()
         if is_kill:
             await _restart(worker, rng.uniform(0, 1))
-        elif rng.random() < 0.25:
+        elif rng.random() < 0.2:
             await _pause(worker, asyncio.sleep(rng.uniform(0.2, LEASE_S / 2)))
         else:
+            await self._catch_with_a_page(worker)
             await _pause(worker, self._takeover(worker))
         return f"worker {worker.number}"
+
+    async def _catch_with_a_page(self, worker: WorkerProcess) -> None:
+        """Pauses it while it waits for the database to begin a transaction. Only the fence stops that one."""
+        async with self._database_fault:
+            await self._rows_are_stored()
+            self._database.pause()
+            try:
+                await asyncio.sleep(0.3)
+                worker.pause()
+            finally:
+                self._database.resume()
 
     async def _holder(self, other_than: WorkerProcess | None = None) -> WorkerProcess:
         async with asyncio.timeout(STALL_S_MAX):
@@ -201,16 +214,17 @@ class _Run:
 
     async def _fail_database(self, rng: random.Random, is_kill: bool) -> str:
         database = self._database
-        if is_kill:
-            await database.kill()
-        else:
-            database.pause()
-        try:
-            await asyncio.sleep(rng.uniform(0.3, 2))
-        finally:  # the callers' loads would otherwise wait for ever
-            database.resume()
-        if is_kill:
-            await asyncio.to_thread(database.start)
+        async with self._database_fault:
+            if is_kill:
+                await database.kill()
+            else:
+                database.pause()
+            try:
+                await asyncio.sleep(rng.uniform(0.3, 2))
+            finally:  # the callers' loads would otherwise wait for ever
+                database.resume()
+            if is_kill:
+                await asyncio.to_thread(database.start)
         return "PostgreSQL"
 
     # ---- splits and merges ----
