@@ -211,7 +211,7 @@ def measure_copies(home, options):
             assert connection.execute("SELECT count(*) FROM behind").fetchone() == (options.keys,)
         with holdfast_side.running(home / "target", environment={"HOLDFAST_CLUSTER_ID": "target"}) as target:
             create = f"mirror create {NAMESPACE} --from {source.endpoints}"
-            destinations = {"source": {"endpoints": source.endpoints}}
+            destinations = {"default": {"endpoints": source.endpoints}}
             copy_at_terminal("a mirror", home / "mirror", target.endpoints, destinations, create)
             assert uvloop.run(count_keys(target.endpoints)) == options.keys
     print("both copies had every key when their command ended")

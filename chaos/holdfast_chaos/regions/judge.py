@@ -108,8 +108,8 @@ def judge(seen: Observed, limits: Limits) -> CheckResult:
     lags, seconds = seen.lags_ms(), (seen.measured_ms[1] - seen.measured_ms[0]) / 1000
     figures: dict[str, float] = {"writes_per_s": round(len(lags) / seconds) if seconds else 0}
     if lags:
-        figures |= {f"lag_p{percent}_ms": round(percentile(lags, percent), 0) for percent in (50, 99)}
-        figures["lag_max_ms"] = round(lags[-1], 0)
+        figures |= {f"lag_p{percent}_ms": _whole(percentile(lags, percent)) for percent in (50, 99)}
+        figures["lag_max_ms"] = _whole(lags[-1])
     if seen.promotion_s is not None and seen.complete_until_ms is not None:
         figures["promotion_s"] = round(seen.promotion_s, 1)
         figures["gap_ms"] = round(seen.failed_ms - seen.complete_until_ms)
@@ -123,6 +123,10 @@ def judge(seen: Observed, limits: Limits) -> CheckResult:
         missing.append(Finding("too little", "no device has changed over"))
     violations = [*_of_times(figures, limits), *_of_data(seen)]
     return conclude("regions", violations=violations, missing=missing, figures=figures | seen.counts)
+
+
+def _whole(ms: float) -> float:
+    return ms if ms == math.inf else round(ms)
 
 
 def _of_times(figures: Mapping[str, float], limits: Limits) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ two regions -> a mirror -> load -> the first region is lost -> promote -> users 
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import random
 import shlex
@@ -130,6 +131,7 @@ class _Operator:
             await users.sync_all(in_eu)
             users.start(in_eu, seen.writes)
             await asyncio.sleep(WARM_UP_SHARE * options.seconds)
+            gc.disable()  # the pauses of this process would count as lag
             began_ms = now_ms()
             await asyncio.sleep(options.seconds)
             seen.measured_ms = began_ms, now_ms()
@@ -141,6 +143,7 @@ class _Operator:
             self._eu.kill()
             await users.abandon()
         await cancel([reading])
+        gc.enable()
         lags = seen.lags_ms()
         times = ", ".join(f"p{percent} {percentile(lags, percent):.0f} ms" for percent in (50, 99))
         self._say(f"A watch in us saw {len(lags)} writes after their acknowledgement in eu: {times}.")
@@ -183,7 +186,7 @@ class _Operator:
                 shutil.rmtree(node.spec.data)
         self._between.connect()
         await eu.start(init=wipe)
-        await self._command(eu, f"mirror {'create' if wipe else 'reverse'} {NAMESPACE} --from us")
+        await self._command(eu, f"mirror reverse {NAMESPACE} --from us")
 
     async def _change_back(self, in_us: holdfast.Client) -> None:
         seen, users = self._seen, self._users
@@ -200,5 +203,5 @@ class _Operator:
         self._say(f"Of {len(content)} keys and devices, {differ} differ between eu and us.")
         await users.sync_all(in_eu)
         self._say(
-            f"After {len(seen.wrong_devices)} of {seen.counts['syncs']} syncs, a device lacked a change.\n"
+            f"Syncs after which a device lacked a change: {len(seen.wrong_devices)} of {seen.counts['syncs']}.\n"
         )

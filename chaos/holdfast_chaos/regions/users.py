@@ -76,9 +76,9 @@ class Users:
         writes.append(Write(value, now_ms()))
         try:
             await call
-        except RefusedError:
+        except RefusedError as refusal:
             writes.pop()
-            self._seen.counts["refused"] += 1
+            self._seen.counts[f"refused_{refusal.reason.name}"] += 1
         except HoldfastError:
             return False
         else:
