@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
@@ -341,6 +342,9 @@ def write_behind_command(
         raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
     seed, folder = time.time_ns() % 1_000_000 if seed is None else seed, _new_folder(out)
     options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
+    # PostgreSQL is no child of the harness, so it would outlive a sudden end.
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     click.echo(f"seed {seed}; the logs are in {folder}", err=True)
     try:
         seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))

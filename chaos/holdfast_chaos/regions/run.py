@@ -202,6 +202,5 @@ class _Operator:
         seen.counts["keys_compared"] = len(content)
         self._say(f"Of {len(content)} keys and devices, {differ} differ between eu and us.")
         await users.sync_all(in_eu)
-        self._say(
-            f"Syncs after which a device lacked a change: {len(seen.wrong_devices)} of {seen.counts['syncs']}.\n"
-        )
+        wrong, syncs = len(seen.wrong_devices), seen.counts["syncs"]
+        self._say(f"Syncs after which a device lacked a change: {wrong} of {syncs}.\n")
