@@ -293,3 +293,17 @@ def test_a_creation_does_not_succeed_while_a_shard_lacks_the_queue(cluster, cons
     eventually(fails, "a leader of the placement group")
     cluster.start()
     assert len(consumer.set(set_consumer={"name": "second"}).namespace.consumers) == 2
+
+
+def test_many_ranges_get_smaller_pages(cluster):
+    """So a consumer's memory does not grow with `parallel`."""
+    command(
+        cluster, "namespace create wide --replicas 1 " + " ".join(f"--cut {c}" for c in "bcdefghijklmnop")
+    )
+    pages = []
+    with holdfast.connect_blocking(cluster.endpoints, namespace="wide", timeout_s=60) as client:
+        consumer = client.changes.create("c")
+        client.put_many({f"a{n}": "v" * 300_000 for n in range(4)})
+        client.changes.follow(consumer, pages.append, once=True, parallel=16)
+
+    assert [len(page.changes) for page in pages] == [2, 2]

@@ -18,12 +18,13 @@ from holdfast._shared.retry import UNSTORED
 from holdfast.errors import Reason
 
 from holdfast_node.cache import operations
-from holdfast_node.cache.keyspace.change_queue import ChangeQueue
+from holdfast_node.cache.keyspace.change_queue import ChangeQueue, PageLimit
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, SET_ASIDE, Op
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.results import OpResult
+from holdfast_node.limits import SCAN_BYTES_MAX
 
 FULL_RETRY_MS: Final = 1000
 UNSTORED_RETRY_MS: Final = 50
@@ -38,14 +39,15 @@ _MARKER_WITHOUT_FLAG: Final = OpResult(
 
 
 def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
-    """Serves a Take, whose `if_revision` is its copy number. Changes nothing."""
+    """Serves a Take, whose `if_revision` is its copy number, and `ttl_ms` its page_bytes. Changes nothing."""
     assert op.range is not None, "the decoder gives every Take a range"
     if (queue := space.queues.get(op.consumer)) is None or queue.consumer.copy_number < op.if_revision:
         return _NO_CONSUMER
     now_ms = now_ms or space.stamp_ms
+    limit = PageLimit(op.limit, min(op.ttl_ms or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
     if op.meaning == SET_ASIDE:
-        return OpResult(changes=queue.take_refused(op.range, op.limit, space.revision, now_ms))
-    return OpResult(changes=queue.take(space.buckets, op.range, op.limit, space.revision, now_ms))
+        return OpResult(changes=queue.take_refused(op.range, limit, space.revision, now_ms))
+    return OpResult(changes=queue.take(space.buckets, op.range, limit, space.revision, now_ms))
 
 
 def write(space: Keyspace, op: Op) -> OpResult:

@@ -21,7 +21,7 @@ from holdfast.errors import HoldfastError
 from holdfast.v1.mirrors_pb2 import MirrorsStatusResponse
 from holdfast.v1.placement_pb2 import Namespace
 from holdfast_worker.mirror.job import fence_old_primary
-from holdfast_worker.mirror.pages import Pace, Pages
+from holdfast_worker.mirror.pages import Pages
 from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
@@ -181,8 +181,7 @@ async def _hand_over(mirrors: list[_Mirror]) -> None:
 async def _drain(mirror: _Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     assert mirror.stored is not None, "it was checked"
-    pace = Pace.of(await mirror.source.describe() or mirror.found)
-    await Pages(mirror.source, mirror.here, mirror.stored.settings.pinned).drain(pace)
+    await Pages(mirror.source, mirror.here, mirror.stored.settings.pinned).drain()
 
 
 async def _fence(mirror: _Mirror) -> None:

@@ -149,7 +149,7 @@ class ChangeQueues:
             refused: handle only the changes that are set aside. Needs `once`.
             empty: also call `handle` with pages that have no change.
             parallel: so many pages of different ranges are handled at a time, 1 to 64. As many again are
-                read ahead. A page has about 1 MiB at most.
+                read ahead. A page has about 1 MiB at most, and less if there are more than 8.
             limit: changes in a page, 1 to 1000.
             wait_s: the length of a round in which nothing changes, 0.01 to 10.
 
@@ -165,6 +165,7 @@ class ChangeQueues:
         request = self._take_request(consumer, limit, refused)
 
         async def take(places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
+            request.page_bytes = follower.page_bytes
             page = await self._take(request, places, handled, may_wait * wait_s, None)
             request.consumer_id, request.incarnation = page.consumer_id, page.incarnation
             return page
@@ -172,7 +173,8 @@ class ChangeQueues:
         cuts = partial(self._cuts, consumer.prefix if isinstance(consumer, Consumer) else b"")
         handle, on_round = _awaiting(handle, "handle"), on_round and _awaiting(on_round, "on_round")
         check = self._client._home.check
-        return await Follower(take, self.confirm, cuts, check, handle, on_round, parallel, once, empty).run()
+        follower = Follower(take, self.confirm, cuts, check, handle, on_round, parallel, once, empty)
+        return await follower.run()
 
     async def take(
         self,

@@ -30,6 +30,7 @@ log = logging.getLogger("holdfast.changes")
 T = TypeVar("T")
 
 PAUSE_MS_MAX: Final = 1000.0
+PAGES_BYTES: Final = 8 << 20
 COPY_TASKS_MAX: Final = 8
 """Enough to hide a long round trip. More would only take memory."""
 Handled = tuple[ChangePage, Refusals | None]
@@ -93,6 +94,11 @@ class Follower:
     @property
     def _task_count(self) -> int:
         return len(self._complete_ms) + self._further_tasks
+
+    @property
+    def page_bytes(self) -> int:
+        """The size of a page. So many ranges need no more memory than a few."""
+        return PAGES_BYTES // self._task_count
 
     def _divide(self, places: KeyRange) -> list[KeyRange]:
         """Gives each shard of the range its own, as far as `parallel` allows."""

@@ -123,6 +123,7 @@ class Take(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
     COPY_NUMBER_FIELD_NUMBER: _builtins.int
+    PAGE_BYTES_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Consumer.id."""
     limit: _builtins.int
@@ -131,6 +132,8 @@ class Take(_message.Message):
     """As in ChangesTakeRequest."""
     copy_number: _builtins.int
     """BUSY until the shard has reached this Consumer.copy_number."""
+    page_bytes: _builtins.int
+    """As in ChangesTakeRequest."""
     @_builtins.property
     def places(self) -> Global___Places: ...
     def __init__(
@@ -141,10 +144,11 @@ class Take(_message.Message):
         limit: _builtins.int = ...,
         refused: _builtins.bool = ...,
         copy_number: _builtins.int = ...,
+        page_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "copy_number", b"copy_number", "limit", b"limit", "places", b"places", "refused", b"refused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "copy_number", b"copy_number", "limit", b"limit", "page_bytes", b"page_bytes", "places", b"places", "refused", b"refused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

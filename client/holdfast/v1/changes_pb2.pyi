@@ -35,6 +35,7 @@ class ChangesTakeRequest(_message.Message):
     REFUSED_FIELD_NUMBER: _builtins.int
     CONSUMER_ID_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    PAGE_BYTES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent: "default"."""
     consumer: _builtins.str
@@ -59,6 +60,8 @@ class ChangesTakeRequest(_message.Message):
     consumer_id: _builtins.int
     """As in an earlier response. The call fails if they have changed. 0: not checked."""
     incarnation: _builtins.int
+    page_bytes: _builtins.int
+    """A page ends with the value that reaches this size. 0, or more than 1 MiB: 1 MiB."""
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.RefusedKey]:
         """With `receipt`, as in ChangesConfirmRequest."""
@@ -77,10 +80,11 @@ class ChangesTakeRequest(_message.Message):
         refused: _builtins.bool = ...,
         consumer_id: _builtins.int = ...,
         incarnation: _builtins.int = ...,
+        page_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "consumer_id", b"consumer_id", "from", b"from", "incarnation", b"incarnation", "limit", b"limit", "namespace", b"namespace", "receipt", b"receipt", "refusals", b"refusals", "refused", b"refused", "text", b"text", "until", b"until", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "consumer_id", b"consumer_id", "from", b"from", "incarnation", b"incarnation", "limit", b"limit", "namespace", b"namespace", "page_bytes", b"page_bytes", "receipt", b"receipt", "refusals", b"refusals", "refused", b"refused", "text", b"text", "until", b"until", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,7 +13,7 @@ import random
 import time
 from collections.abc import Callable
 from itertools import count
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared import retry
 from holdfast.changes import ChangePage, Consumer, Round
@@ -23,46 +23,35 @@ from holdfast.v1 import placement_pb2
 
 from holdfast_worker.mirror.side import Side
 
-RANGES_MIN, RANGES_MAX = 8, 64
-"""So many are under way in a copy of one shard, and with many shards."""
+RANGES_MAX: Final = 64
 PAGES_A_SECOND: Final = 128
 ROUND_S: Final = (0.1, 0.2)
 BEAT_S: Final = (0.15, 1.0)
-PAGE_KEYS_MAX: Final = 1000
-PAGES_BYTES: Final = 8 << 20
-"""One page of each range, together. A page is in memory several times, and the next one is read ahead."""
-KEY_BYTES_MIN: Final = 512
-"""What a change costs in memory, however small it is."""
 APPLY_S: Final = 10.0
 PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
-Number = TypeVar("Number", int, float)
 
 
 class Pace(NamedTuple):
     """How a namespace is followed. Each page costs a log entry on both sides, so many shards go slower.
 
     Attributes:
-        limit: changes in a page.
         round_s: the shortest round of a range.
         beat_s: how often the mirror is told that a range has not changed.
     """
 
-    limit: int
     round_s: float
     beat_s: float
 
     @classmethod
     def of(cls, source: placement_pb2.Namespace) -> Pace:
-        """Sizes count in powers of two, so the pace seldom changes."""
+        """Shards count in powers of two, so the pace seldom changes."""
         shards = 1 << (max(source.shards, 1) - 1).bit_length()
-        key_bytes = 1 << (max(source.bytes // max(source.keys, 1), KEY_BYTES_MIN) - 1).bit_length()
-        limit = PAGES_BYTES // key_bytes // _within(shards, RANGES_MIN, RANGES_MAX)
         spread_s = shards / PAGES_A_SECOND
-        return cls(_within(limit, 1, PAGE_KEYS_MAX), _within(spread_s, *ROUND_S), _within(spread_s, *BEAT_S))
+        return cls(_within(spread_s, *ROUND_S), _within(spread_s, *BEAT_S))
 
 
-def _within(value: Number, least: Number, most: Number) -> Number:
+def _within(value: float, least: float, most: float) -> float:
     return max(least, min(value, most))
 
 
@@ -88,9 +77,9 @@ class Pages:
         self._beats: dict[KeyRange, float] = {}
         self._rounds: dict[bytes, float] = {}
 
-    async def drain(self, pace: Pace) -> None:
+    async def drain(self) -> None:
         """Applies all that the source has acknowledged before this call. Raises HoldfastError."""
-        await self._run(pace, self._apply, once=True)
+        await self._run(self._apply, once=True)
 
     async def follow(self, pace: Pace) -> None:
         """Goes on until it is cancelled, and outlasts outages. Raises HoldfastError."""
@@ -104,13 +93,13 @@ class Pages:
             await asyncio.sleep(self._rounds.get(start, 0.0) + pace.round_s - time.monotonic())
             self._rounds[start] = time.monotonic()
 
-        await self._run(pace, handle, on_round=rest)
+        await self._run(handle, on_round=rest)
 
-    async def _run(self, pace: Pace, handle: Callable[[ChangePage], Any], **how: Any) -> None:
+    async def _run(self, handle: Callable[[ChangePage], Any], **how: Any) -> None:
         self._set_clock((await self._mirror.status()).clock_ms)
         # A Take that waits would add its wait to the age of reads.
         await self._source.client.changes.follow(
-            self._consumer, handle, empty=True, parallel=RANGES_MAX, limit=pace.limit, wait_s=0.01, **how
+            self._consumer, handle, empty=True, parallel=RANGES_MAX, wait_s=0.01, **how
         )
 
     def _is_beat_due(self, page: ChangePage, beat_s: float) -> bool:

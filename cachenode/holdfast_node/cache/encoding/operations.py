@@ -417,7 +417,7 @@ def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | Non
         raise DecodeError("take.limit", f"may be up to {limits.SCAN_ITEMS_MAX}; it is {limit}")
     return Op(
         sequence, SCAN, b"", level=LINEARIZABLE, range=span, limit=limit, meaning=SET_ASIDE * part.refused,
-        consumer=part.consumer, if_revision=part.copy_number,
+        consumer=part.consumer, if_revision=part.copy_number, ttl_ms=part.page_bytes,
     )  # fmt: skip
 
 

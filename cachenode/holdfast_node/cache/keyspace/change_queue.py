@@ -26,7 +26,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from operator import itemgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
@@ -48,6 +48,13 @@ _ASIDE: Final = struct.Struct("<Q?H")
 _new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
+
+
+class PageLimit(NamedTuple):
+    """A page ends with so many changes, or with the one that reaches this size in bytes."""
+
+    changes: int
+    size: int
 
 
 class ChangeQueue:
@@ -204,7 +211,9 @@ class ChangeQueue:
 
     # ---- changes out ----
 
-    def take(self, keys: Buckets, span: KeyRange, limit: int, revision: int, stamp_ms: int) -> ChangePage:
+    def take(
+        self, keys: Buckets, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
+    ) -> ChangePage:
         """The first page of a range. keys, revision, stamp_ms: of the shard. Changes nothing."""
         is_copy, end = self._first_part(span)
         found = self.records.items(span.start, end)
@@ -221,20 +230,20 @@ class ChangeQueue:
         middle = keys.middle(following, end) if is_copy and following else b""
         return ChangePage(tuple(changes), KeyRange(span.start, following or end), revision, is_copy, middle)
 
-    def take_refused(self, span: KeyRange, limit: int, revision: int, stamp_ms: int) -> ChangePage:
+    def take_refused(self, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
         """As `take`, for the changes that are set aside."""
         items, following = self._first_items(self.refused.items(*span), limit)
         changes = tuple(_refused_change_of(key, record, stamp_ms) for key, record in items)
         return ChangePage(changes, KeyRange(span.start, following or span.end), revision, False)
 
     def _first_items(
-        self, found: Iterable[tuple[bytes, bytes]], limit: int
+        self, found: Iterable[tuple[bytes, bytes]], limit: PageLimit
     ) -> tuple[list[tuple[bytes, bytes]], bytes]:
         """The wanted ones that fit a page, and the key after them; b'': there is none."""
         items: list[tuple[bytes, bytes]] = []
         prefix, skipped, size = self.consumer.prefix, self.consumer.hash_bytes, 0
         for visited, item in enumerate(found):
-            if len(items) >= limit or size >= limits.SCAN_BYTES_MAX or visited >= limits.SCAN_VISITS_MAX:
+            if len(items) >= limit.changes or size >= limit.size or visited >= limits.SCAN_VISITS_MAX:
                 return items, item[0]
             if item[0].startswith(prefix, skipped):
                 items.append(item)

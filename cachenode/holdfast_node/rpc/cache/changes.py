@@ -67,6 +67,7 @@ class ChangesService:
             consumer=consumer.id,
             places=cache_pb2.Places(**span._asdict()),
             limit=request.limit,
+            page_bytes=request.page_bytes,
             refused=request.refused,
         )
         allowed_s = call.deadline - call.began
