@@ -292,9 +292,10 @@ groups:
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} waits for an operator"
           action: "holdfast job show names the cause, and the command that helps."
       - alert: HoldfastJobFailing
-        # The second half finds a job that works for a moment between its failures.
+        # The first half looks back, because such a job moves between workers. The second finds one that works
+        # for a moment between its failures.
         expr: >-
-          min by (cluster, namespace, name) (holdfast_job_running) == 0
+          max by (cluster, namespace, name) (max_over_time(holdfast_job_running[1m])) == 0
           or sum by (cluster, namespace, name) (increase(holdfast_job_failures_total[2m])) > 5
         for: 5m
         labels: {severity: warning}

@@ -56,6 +56,11 @@ def parse_bytes(text: str) -> bytes:
         ) from None
 
 
+def one_line(text: str) -> str:
+    """Stored text for a person, with escapes for whatever could end the line or steer a terminal."""
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+
+
 def steers_terminal(data: bytes) -> bool:
     """Whether a terminal would do more than show the text: stored text must not move its cursor."""
     text = text_of(data)

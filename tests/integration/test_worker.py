@@ -239,6 +239,24 @@ def test_delete_asks_before_it_discards_changes(cluster, keys):
     cluster.run("job delete mirror --confirm mirror")
 
 
+def test_what_a_stub_has_written_harms_no_other_job(cluster, keys):
+    """Deleting a copy leaves the original its queue. Keys without a valid name are no jobs."""
+    keys.changes.create("shared")
+    for name in ("original", "copy"):
+        create(cluster, name, kind="write-behind", consumer="shared", paused=True)
+    for key in (b"v1/jobs/default/a/b", b"v1/jobs/default/\xff"):
+        with_jobs(cluster, lambda jobs, key=key: jobs.client.put(key, "{}"))
+
+    cluster.run("job delete copy")
+    assert [each.name for each in keys.changes.list()] == ["shared"]
+    assert "its settings are invalid" in str(cluster.run("write-behind resolve original --trust both", 1))
+    assert "delete them first" in str(cluster.run(f"namespace delete {JOBS} --confirm {JOBS}", 3))
+    cluster.run("job delete original")
+    assert (keys.changes.list(), unheld(cluster)) == ([], "")
+    assert not any(job["problem"] for job in cluster.run("job list")["jobs"])
+    with_jobs(cluster, lambda jobs: jobs.client.delete_range(prefix="v1/jobs/default/"))
+
+
 def test_a_restore_brings_jobs_back_paused(cluster, keys, running, tmp_path):
     """Also under a running worker. Done jobs stay done, and jobs of the cluster are never replaced."""
     keys.put("ended/order", "end")

@@ -28,6 +28,16 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastJobUnheld", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="a"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastJobStopped", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="b"}', value: 1}
+  - name: a job that fails on each worker in turn
+    interval: 30s
+    input_series:
+      - {series: 'holdfast_job_running{cluster="blue", instance="w1", namespace="shop", name="a"}', values: "0x5 stale"}
+      - {series: 'holdfast_job_running{cluster="blue", instance="w2", namespace="shop", name="a"}', values: "_x7 0x7"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 6m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastJobFailing", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="a"}', value: 1}
   - name: workers and jobs in trouble
     interval: 1m
     input_series:

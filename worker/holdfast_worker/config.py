@@ -131,7 +131,8 @@ class Config:
         except (exc.ArgumentError, ValueError):
             examples = "postgresql://USER@HOST/DATABASE or sqlite:///FILE"
             raise ConfigError(f"its URL must have a form such as {examples}") from None
-        if "@" in (url.host or ""):
+        # The rest of such a password would count as the host, which errors name.
+        if url.password and text.count("@") > 1 + (url.username or "").count("@"):
             raise ConfigError("its URL has two @: write the one in the password as %40, or use password_file")
         if password := self._secret(settings, "password", folder):
             url = url.set(password=password)
@@ -144,7 +145,10 @@ class Config:
             if url.database in {None, "", ":memory:"} or url.query.get("mode") == "memory":
                 raise ConfigError("a database in memory would lose every write: name a file, sqlite:///FILE")
             if "uri" not in url.query:
-                url = url.set(database=str(folder / Path(str(url.database)).expanduser()))
+                try:
+                    url = url.set(database=str(folder / Path(str(url.database)).expanduser()))
+                except RuntimeError:
+                    raise ConfigError(f"{url.database}: there is no such home directory") from None
         return Database(url.render_as_string(hide_password=False))
 
     def _cluster(self, settings: dict[str, str], folder: Path) -> Cluster:

@@ -23,6 +23,7 @@ from holdfast.patterns._locks.leases import Lease
 
 from holdfast_worker.destinations import Destination
 from holdfast_worker.kinds import KINDS
+from holdfast_worker.matching import obstacle
 from holdfast_worker.records import Progress, Status, now_ms
 from holdfast_worker.run import RetryError, Run, StoppedError
 from holdfast_worker.store import Entry, Jobs, decoded
@@ -40,6 +41,8 @@ PUBLISH_S: Final = 1.0
 SILENT_S: Final = 5.0
 """After so long without a report, the lag counts as growing."""
 PAUSE_FIRST_S, PAUSE_LAST_S = 0.25, 5.0
+HAND_OVER_S: Final = 30.0
+"""A job that has failed for so long is left to another worker, which may reach its destination."""
 PROBLEM_CHARS_MAX: Final = 1000
 STATE_BYTES_MAX: Final = 512 << 10
 
@@ -67,7 +70,8 @@ class Holder:
         self.job, self.revision, self.destination = entry.job, entry.revision, destination
         self.phase = self.problem = ""
         self.failures = 0
-        self._client, self._worker, self._connect, self._hide = jobs.client, worker, connect, hide
+        self._jobs, self._client = jobs, jobs.client
+        self._worker, self._connect, self._hide = worker, connect, hide
         self._lease: Lease
         self._run: Run | None = None
         self._earlier_items = 0
@@ -173,6 +177,8 @@ class Holder:
                 self._enter("stopped" if failure else "done", str(failure or ""))
                 return
             self._fail(failure)
+            if now_ms() - self._since_ms >= 1000 * HAND_OVER_S and await self._has_stand_in():
+                self.leave("it keeps failing here, so another worker may try")
             pause_s = PAUSE_FIRST_S if has_worked else min(2 * pause_s, PAUSE_LAST_S)
             await self._rest(pause_s * random.uniform(0.75, 1))
 
@@ -202,6 +208,13 @@ class Holder:
             self._enter("retrying", str(failure))
         else:
             self._enter("retrying", f"{type(failure).__name__}: {failure}", failure)
+
+    async def _has_stand_in(self) -> bool:
+        try:
+            workers = await self._jobs.workers()
+        except HoldfastError:
+            return False
+        return any(each.name != self._worker and not obstacle(self.job, each) for each in workers)
 
     async def _rest(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):

@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import secrets
 import time
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
-from msgspec import Struct, field
+from msgspec import Meta, Struct, field
 
 DEFAULT_DESTINATION: Final = "default"
+
+# Checked when a record is decoded, because any administrator of a namespace can write one.
+Name = Annotated[str, Meta(max_length=255)]
+Time = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 
 def now_ms() -> int:
@@ -36,7 +40,7 @@ class Job(Struct, frozen=True, kw_only=True):
 
     namespace: str
     name: str
-    kind: str
+    kind: Name
     format: int = 1
     settings: dict[str, Any] = {}
     destination: str = ""
@@ -44,7 +48,7 @@ class Job(Struct, frozen=True, kw_only=True):
     paused: bool = False
     generation: int = 1
     id: str = field(default_factory=lambda: secrets.token_hex(8))
-    created_ms: int = field(default_factory=now_ms)
+    created_ms: Time = field(default_factory=now_ms)
 
     @property
     def path(self) -> str:
@@ -82,11 +86,11 @@ class Status(Struct, frozen=True, kw_only=True):
         since_ms: when the phase began.
     """
 
-    phase: str
+    phase: Name
     generation: int
-    worker: str
-    since_ms: int
-    updated_ms: int
+    worker: Name
+    since_ms: Time
+    updated_ms: Time
     problem: str = ""
     progress: Progress = Progress()
 
@@ -106,7 +110,7 @@ class Worker(Struct, frozen=True, kw_only=True):
         namespaces: those that it administers. None: all.
     """
 
-    name: str
+    name: Name
     version: str = ""
     kinds: dict[str, int] = {}
     destinations: dict[str, Offer] = {}

@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from holdfast import Client, Compare, Item, Step
-from holdfast._session import unary
 from holdfast._shared.job_keys import (
     DEFINITIONS,
     JOBS_NAMESPACE,
@@ -18,6 +17,7 @@ from holdfast._shared.job_keys import (
     STATES,
     STATUSES,
     WORKERS,
+    is_path,
     phase_of,
 )
 from holdfast._shared.protocol.argument_types import invalid
@@ -28,6 +28,7 @@ from holdfast.errors import HoldfastError, InvalidError, Reason
 from holdfast.keys import NAMESPACE
 from holdfast.v1 import access_pb2, placement_pb2
 
+from holdfast_worker.calls import call, client_of
 from holdfast_worker.records import Job, Progress, Status, Worker
 
 DEFINITION_BYTES_MAX: Final = 256 << 10
@@ -53,9 +54,14 @@ class Entry(NamedTuple):
     flaw: str = ""
 
     @property
+    def latest(self) -> Status | None:
+        """The status, if it is of the present definition."""
+        return self.status if self.status and self.status.generation == self.job.generation else None
+
+    @property
     def phase(self) -> str:
         """A phase of `Status`, or: waiting (for a worker), pausing, paused."""
-        latest = self.status.phase if self.status and self.status.generation == self.job.generation else ""
+        latest = self.latest.phase if self.latest else ""
         return phase_of(latest, is_paused=self.job.paused, is_held=bool(self.holder))
 
     @property
@@ -83,8 +89,10 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
 def _flaw(job: Job, path: str, fields: Container[str]) -> str:
     if job.path != path:  # rights are checked on the key
         return f"it calls itself {job.path[:140]!r}"
-    if not (NAMESPACE.match(job.namespace) and NAMESPACE.match(job.name)):
-        return "its name is not valid"
+    try:
+        check(job)
+    except InvalidError as problem:
+        return problem.message
     return "" if "id" in fields else "it has no id"
 
 
@@ -101,13 +109,7 @@ class Jobs:
 
     def __init__(self, client: Client) -> None:
         """client: of any namespace. It stays the caller's to close."""
-        self.client = client
-        self.client = self.client_of(JOBS_NAMESPACE)
-
-    def client_of(self, namespace: str) -> Client:
-        """A client on the same connections. Do not close it."""
-        own = self.client
-        return Client(own._backend, own._watches, namespace=namespace, timeout_s=own.timeout_s)
+        self.client = client_of(client, JOBS_NAMESPACE)
 
     async def create(self, job: Job) -> Entry:
         """Stores a new job, and creates the namespace of jobs if needed. Create its consumer before."""
@@ -186,6 +188,7 @@ class Jobs:
         return [
             entry_of(path, item.revision, item.value or b"", value(STATUSES, path), value(LEASES, path))
             for path, item in found[DEFINITIONS].items()
+            if is_path(path)
         ]
 
     async def workers(self) -> list[Worker]:
@@ -199,24 +202,18 @@ class Jobs:
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:
         """Those whose jobs the caller may change, or read. None: all."""
-        me = access_pb2.WhoAmIResponse.FromString(await self.call("Access/WhoAmI", b""))
+        me = await call(self.client, "Access/WhoAmI")
         right = access_pb2.Right
         administered = {r.namespace for r in me.rights if r.permission == right.PERMISSION_ADMIN}
         readable = {r.namespace for r in me.rights if r.permission == right.PERMISSION_READ and not r.prefix}
         everything = {"*", JOBS_NAMESPACE} & readable if to_read else set()
         return None if not me.enabled or "*" in administered or everything else tuple(sorted(administered))
 
-    async def call(self, method: str, request: bytes) -> bytes:
-        """Calls a method that is safe to repeat, on any node."""
-        session: Any = self.client._backend
-        return await unary.call(session, f"/holdfast.v1.{method}", request, self.client.timeout_s)
-
     async def create_namespace(self) -> None:
         """Creates the namespace of jobs, unless it exists. The node chooses its settings."""
-        request = placement_pb2.CreateNamespaceRequest(namespace=placement_pb2.Namespace(name=JOBS_NAMESPACE))
         try:
             if not await self.exist():
-                await self.call("Placement/CreateNamespace", request.SerializeToString())
+                await call(self.client, "Placement/CreateNamespace", namespace={"name": JOBS_NAMESPACE})
         except InvalidError as problem:
             if "already exists" not in problem.message:
                 raise
@@ -238,8 +235,8 @@ class Jobs:
         return False
 
     async def _described(self) -> Sequence[placement_pb2.Namespace]:
-        answer = await self.call("Placement/ListNamespaces", b"")
-        return placement_pb2.ListNamespacesResponse.FromString(answer).namespaces
+        answer = await call(self.client, "Placement/ListNamespaces")
+        return list(answer.namespaces)
 
     async def _is_absence(self, problem: HoldfastError) -> bool:
         """Whether the client knows no namespace of jobs, although its user could see one."""

@@ -40,6 +40,8 @@ ANNOUNCE_S: Final = 1.0
 """Between the times at which it reads its configuration and its rights, and says that it runs."""
 YIELD_S, YIELD_S_MAX = 0.3, 1.0
 """For each job that it holds, it lets other workers go first."""
+FAILED_HERE_S: Final = 2.5
+"""It lets all others go first with a job that has last failed on it."""
 RECONNECT_S: Final = 30.0
 
 log = logging.getLogger(__name__)
@@ -186,6 +188,8 @@ class WorkerProcess:
             hide=self._config.hide,
         )  # fmt: skip
         after_s = min(YIELD_S * len(self.holders), YIELD_S_MAX)
+        if (last := entry.latest) and (last.phase, last.worker) == ("retrying", self.name):
+            after_s = FAILED_HERE_S
         self.holders[entry.job.path] = holder
         task = asyncio.create_task(self._hold(holder, after_s))
         self._tasks.add(task)

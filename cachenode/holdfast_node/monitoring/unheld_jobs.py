@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
-from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATUSES, phase_of
+from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATUSES, is_path, phase_of
 from holdfast.keys import KeyRange
 
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
@@ -25,12 +25,12 @@ def unheld_jobs(keys: Buckets) -> Iterator[tuple[str, str, str]]:
     """Namespace, name and phase of each that is not done, given the keys of the namespace of jobs."""
     for key, record in keys.items(*KeyRange.of_prefix(DEFINITIONS.encode())):
         path = key[len(DEFINITIONS) :]
-        if keys.get(LEASES.encode() + path) is not None:
+        if keys.get(LEASES.encode() + path) is not None or not is_path(path.decode(errors="replace")):
             continue
         job, status = _fields(record), _fields(keys.get(STATUSES.encode() + path) or b"")
         latest = status.phase if status.generation == job.generation else ""
         if (phase := phase_of(latest, is_paused=job.paused is True, is_held=False)) != "done":
-            namespace, _, name = path.decode(errors="backslashreplace").partition("/")
+            namespace, _, name = path.decode().partition("/")
             yield namespace, name, phase
 
 

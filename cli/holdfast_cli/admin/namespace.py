@@ -5,12 +5,23 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import click
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.keys import NAMESPACE
 
-from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, noun, verb
+from holdfast_cli.commands import (
+    CommandError,
+    Options,
+    cluster_options,
+    dry_run_option,
+    note,
+    noun,
+    run,
+    verb,
+)
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.consumers.command import consumers_fields, print_consumers
 from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.jobs import managing
 from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
 from holdfast_cli.parameters import BYTES
 from holdfast_cli.placement.calls import ask_placement, print_change, request
@@ -339,6 +350,8 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
 
     This cannot be undone.
     """
+    if name == JOBS_NAMESPACE:
+        run(managing.check_none(options))
     if not dry_run:
         options.note_cluster()
         confirm_deletion(name, confirm)

@@ -12,16 +12,16 @@ import click
 import msgspec
 from holdfast.changes import Backlog
 from holdfast.errors import HoldfastError, Reason
-from holdfast.keys import NAMESPACE
+from holdfast_worker.calls import client_of
 from holdfast_worker.kinds import KINDS
 from holdfast_worker.records import Job, now_ms
 from holdfast_worker.store import Entry, Jobs
 
 from holdfast_cli import confirmation
-from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.data.client import open_client
 from holdfast_cli.jobs import tracking
-from holdfast_cli.output import age_text, count_text, print_json, print_table
+from holdfast_cli.output import age_text, count_text, one_line, print_json, print_table
 
 DRAIN_S: Final = 3.0
 """How long `delete` lets a running job deliver what waits, before it asks."""
@@ -58,9 +58,11 @@ async def list_jobs(options: Options, namespace: str | None) -> None:
         note("there are no jobs")
     for entry, problem in zip(entries, problems, strict=True):
         if problem:
-            note(f"{_plain(entry.job.path)}: {_plain(problem)}")
+            note(f"{entry.job.path}: {problem}")
     for worker in workers:
-        note(_plain(f"worker {worker.name} has the destinations: {', '.join(worker.destinations) or 'none'}"))
+        note(
+            one_line(f"worker {worker.name} has the destinations: {', '.join(worker.destinations) or 'none'}")
+        )
     if not workers and not any(problems):
         note("no worker is running")
 
@@ -83,7 +85,7 @@ async def show(options: Options, name: str) -> None:
     }  # fmt: skip
     for label, text in lines.items():
         if text:
-            click.echo(f"{label:<12} {_plain(str(text))}")
+            click.echo(f"{label:<12} {one_line(str(text))}")
 
 
 async def pause(options: Options, name: str, wait_s: float) -> None:
@@ -93,8 +95,8 @@ async def pause(options: Options, name: str, wait_s: float) -> None:
         entry = await _pause(jobs, job, wait_s)
     if entry.holder:
         raise CommandError(
-            f"job {job.path} is not paused yet: worker {entry.holder} is still at work after {wait_s:g} s."
-            " The pause stays in force; repeat the command to wait longer",
+            f"job {job.path} is not paused yet: worker {one_line(entry.holder)} is still at work after"
+            f" {wait_s:g} s. The pause stays in force; repeat the command to wait longer",
             EXIT_UNKNOWN,
         )
     _print_outcome(options, entry, "", "is paused: no worker runs it")
@@ -109,7 +111,7 @@ async def resume(options: Options, name: str) -> None:
         entry = await tracking.settled(jobs, entry.job)
         problem = await tracking.problem_of(jobs, entry)
     if entry.phase == "stopped":
-        raise CommandError(f"job {entry.job.path} has stopped again: {_plain(problem)}")
+        raise CommandError(f"job {entry.job.path} has stopped again: {problem}")
     _print_outcome(options, entry, problem, f"is {entry.phase}" + (f": {problem}" if problem else ""))
 
 
@@ -129,7 +131,7 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
         options.note_cluster()
         discarded = await _drop_consumer(jobs, entry, is_confirmed=confirm is not None)
         if entry.holder and not entry.flaw and (holder := (await _pause(jobs, job, RELEASE_S)).holder):
-            note(f"warning: worker {holder} is still ending its last step")
+            note(f"warning: worker {one_line(holder)} is still ending its last step")
         await jobs.delete(job)
     if options.is_json:
         print_json({"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded})
@@ -137,15 +139,27 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
         lost = (
             f", with about {count_text(discarded, 'change')} that it had not delivered" if discarded else ""
         )
-        click.echo(f"job {_plain(job.path)} is deleted{lost}")
+        click.echo(f"job {job.path} is deleted{lost}")
+
+
+async def check_none(options: Options) -> None:
+    """Raises CommandError if there are jobs. Without them their queues would fill up, and stop writes."""
+    async with _open(options) as jobs:
+        paths = [entry.job.path for entry in await jobs.entries()]
+    if paths:
+        advice = "delete them first with `holdfast job delete`, which also drops their queues"
+        raise CommandError(
+            f"it stores {count_text(len(paths), 'job')}, such as {paths[0]}: {advice}", EXIT_REFUSED
+        )
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:
     """Returns how many changes were discarded. The node decides whether any wait: figures may be old."""
     job, clock = entry.job, asyncio.get_running_loop().time
-    if not (NAMESPACE.match(job.consumer) and NAMESPACE.match(job.namespace)):
+    others = [each.job for each in await jobs.entries(job.namespace) if each.job.name != job.name]
+    if not job.consumer or any(other.consumer == job.consumer for other in others):
         return 0
-    changes = jobs.client_of(job.namespace).changes
+    changes = client_of(jobs.client, job.namespace).changes
     patient_until = clock() + DRAIN_S * (entry.phase == "running")
     while (backlog := (await jobs.backlogs()).get((job.namespace, job.consumer))) is not None:
         try:
@@ -194,7 +208,7 @@ def _print_outcome(options: Options, entry: Entry, problem: str, text: str) -> N
     if options.is_json:
         print_json(tracking.fields_of(entry, problem))
     else:
-        click.echo(_plain(f"job {entry.job.path} {text}"))
+        click.echo(one_line(f"job {entry.job.path} {text}"))
 
 
 def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, Any]:
@@ -204,7 +218,7 @@ def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, An
 def _row(entry: Entry, backlog: Backlog | None) -> list[str]:
     job, queued = entry.job, str(backlog.keys) if backlog else ""
     cells = (job.namespace, job.name, job.kind, job.destination, entry.phase, entry.holder, queued)
-    return [*map(_plain, cells), _plain(_progress_text(entry))]
+    return [*map(one_line, cells), one_line(_progress_text(entry))]
 
 
 def _progress_text(entry: Entry) -> str:
@@ -224,8 +238,3 @@ def _backlog_text(backlog: Backlog) -> str:
     oldest = f", the oldest for up to {age_text(backlog.oldest_ms / 1000)}" if backlog.keys else ""
     refused = f", {backlog.refused} set aside" if backlog.refused else ""
     return f"{count_text(backlog.keys, 'change')}{oldest}{refused}; the queue is {backlog.fullness:.0%} full"
-
-
-def _plain(text: str) -> str:
-    """Stored text on one line, and unable to steer a terminal."""
-    return "".join(char if char.isprintable() else " " for char in text)

@@ -22,6 +22,7 @@ from holdfast_worker.records import Job, Worker, now_ms
 from holdfast_worker.store import Entry, Jobs
 
 from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.output import one_line
 from holdfast_cli.server import dev_worker
 
 START_S: Final = 30.0
@@ -92,10 +93,12 @@ async def problem_of(jobs: Jobs, entry: Entry) -> str:
 def explain(entry: Entry, workers: Sequence[Worker]) -> str:
     """Why the job does not work, also if no worker can take it. Empty: nothing is wrong."""
     if entry.flaw:
-        return f"its definition cannot be read: {entry.flaw}"
-    if entry.phase == "waiting":
-        return why_unheld(entry.job, workers)
-    return entry.status.problem if entry.status and entry.phase in {"retrying", "stopped"} else ""
+        problem = f"its definition cannot be read: {entry.flaw}"
+    elif entry.phase == "waiting":
+        problem = why_unheld(entry.job, workers)
+    else:
+        problem = entry.status.problem if entry.status and entry.phase in {"retrying", "stopped"} else ""
+    return one_line(" ".join(problem.split()))
 
 
 def fields_of(entry: Entry, problem: str) -> dict[str, Any]:

@@ -17,7 +17,15 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.jobs.options import destination_option
-from holdfast_cli.output import bytes_field, bytes_text, count_text, parse_bytes, print_json, print_table
+from holdfast_cli.output import (
+    bytes_field,
+    bytes_text,
+    count_text,
+    one_line,
+    parse_bytes,
+    print_json,
+    print_table,
+)
 from holdfast_cli.parameters import BYTES
 from holdfast_cli.write_behind import jobs, refusals
 
@@ -104,7 +112,7 @@ def refused(options: Options, name: str, limit: int) -> None:
         ])  # fmt: skip
     elif found:
         rows = [
-            (bytes_text(each.key), "remove" if each.value is None else "write", _one_line(each.refusal))
+            (bytes_text(each.key), "remove" if each.value is None else "write", one_line(each.refusal))
             for each in found[:limit]
         ]
         print_table(("KEY", "CHANGE", "REASON"), rows)
@@ -175,8 +183,3 @@ def _show(options: Options, outcome: jobs.Outcome) -> None:
         print_json(outcome.fields)
     else:
         click.echo(outcome.text)
-
-
-def _one_line(reason: str) -> str:
-    """A reason quotes keys and values, which must not steer the terminal."""
-    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in reason)

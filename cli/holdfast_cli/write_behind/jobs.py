@@ -16,14 +16,13 @@ from holdfast_worker.records import Job
 from holdfast_worker.store import Entry, Jobs
 from holdfast_worker.write_behind import mapping
 from holdfast_worker.write_behind.settings import KIND, Settings, new_term, prefix_text
-from rich.console import Console
-from rich.progress import MofNCompleteColumn, Progress
 
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
 from holdfast_cli.confirmation import is_interactive
 from holdfast_cli.data.client import open_client
 from holdfast_cli.jobs import tracking
 from holdfast_cli.output import bytes_text, count_text, parse_bytes
+from holdfast_cli.placement.progress_display import ProgressDisplay
 
 CONSUMER_NAME_MAX: Final = 64
 LINE_EVERY_S: Final = 10.0
@@ -113,7 +112,10 @@ def _mapping_of(request: Request) -> mapping.Mapping:
 async def resolve(options: Options, name: str, trust: str, confirm: str | None, *, waits: bool) -> Outcome:
     """Raises click.ClickException, HoldfastError."""
     job = await find(options, name)
-    settings = msgspec.convert(job.settings, Settings)
+    try:
+        settings = msgspec.convert(job.settings, Settings)
+    except msgspec.ValidationError as flaw:
+        raise CommandError(f"job {job.path}: its settings are invalid: {flaw}. Delete it") from None
     prefix = settings.prefix_bytes
     async with open_client(options, job.namespace) as client:
         jobs, changes = Jobs(client), client.changes
@@ -181,20 +183,15 @@ async def _outcome(client: Client, entry: Entry, *, waits: bool) -> Outcome:
 
 async def _copied(jobs: Jobs, job: Job) -> Entry:
     """Shows the progress of the copy until it ends. Raises CommandError if the job ends before."""
-    columns = (*Progress.get_default_columns(), MofNCompleteColumn())
-    is_terminal, said = sys.stderr.isatty(), ""
-    with Progress(*columns, console=Console(stderr=True), transient=True, disable=not is_terminal) as bar:
-        task = bar.add_task("copying", total=None)
-        while entry := await jobs.wait(job, _has_ended, 0.3 if is_terminal else LINE_EVERY_S):
+    with ProgressDisplay("copying") as display:
+        while entry := await jobs.wait(job, _has_ended, 0.3 if sys.stderr.isatty() else LINE_EVERY_S):
             if _has_ended(entry):
                 break
-            if entry.status and (progress := entry.status.progress).total is not None:
-                bar.update(task, completed=progress.done, total=progress.total)
-                if not is_terminal:
-                    note(f"copied {progress.done} of about {progress.total} keys")
-            if (problem := await tracking.problem_of(jobs, entry)) not in ("", said):
-                note(f"the copy waits: {problem}")
-            said = problem
+            done, total = (entry.progress.done or 0, entry.progress.total or 0) if entry.progress else (0, 0)
+            if problem := await tracking.problem_of(jobs, entry):
+                display.show(done, total, f"it waits: {problem}")
+            elif total:
+                display.show(done, total, f"{done} of about {total} keys")
     if entry is None or entry.phase != "running":
         why = f"is {entry.phase}: {await tracking.problem_of(jobs, entry)}" if entry else "was deleted"
         raise CommandError(f"the copy has not ended, as job {job.path} {why}".removesuffix(": "))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from holdfast.keys import NAMESPACE
+
 JOBS_NAMESPACE: Final = "holdfast.jobs"
 # All keys begin with the same unit, so the namespace has one shard and any transaction is possible.
 DEFINITIONS: Final = "v1/jobs/"
@@ -13,6 +15,12 @@ STATES: Final = "v1/state/"
 PARTS: Final = (DEFINITIONS, LEASES, STATUSES, STATES)
 """Each is followed by NAMESPACE/NAME."""
 WORKERS: Final = "v1/workers/"
+
+
+def is_path(path: str) -> bool:
+    """Whether it is NAMESPACE/NAME. A key with another end is no job: no command could name it."""
+    namespace, _, name = path.partition("/")
+    return bool(NAMESPACE.match(namespace) and NAMESPACE.match(name))
 
 
 def phase_of(latest: str, *, is_paused: bool, is_held: bool) -> str:

@@ -45,6 +45,9 @@ def test_secrets_come_from_files_and_variables_and_are_hidden(tmp_path, monkeypa
     ("text", "cause"),
     [
         (f'url = "postgresql://shop:a@{SECRET}@db/shop"', "two @"),
+        (f'url = "postgresql://shop:a@{SECRET}/b@db/shop"', "two @"),
+        (f'url = "postgresql://shop:a@{SECRET}?b@db/shop"', "two @"),
+        ('url = "sqlite:///~no-such-user/shop.db"', "no such home"),
         (f'url = "host=db user=shop {SECRET}"', "must have a form such as"),
         (f'url = "postgresql://shop:{SECRET}"', "must have a form such as"),
         (f'{URL}password_env = "{SECRET}"', "is not set"),

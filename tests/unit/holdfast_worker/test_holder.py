@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from holdfast.testing import FakeClient
 from holdfast_worker import holder, kinds
-from holdfast_worker.records import Job
+from holdfast_worker.records import Job, Worker
 from holdfast_worker.run import RetryError, StoppedError
 from holdfast_worker.store import Jobs, entry_of
 
@@ -60,6 +60,26 @@ def test_any_failure_is_followed_by_a_call_with_the_saved_state(hold):
     )
 
 
+def test_a_job_that_keeps_failing_is_released_only_if_another_worker_can_run_it(hold, monkeypatch):
+    """That one may reach the destination."""
+    monkeypatch.setattr(holder, "HAND_OVER_S", 0)
+    workers = [
+        Worker(name="w", kinds={"probe": 1}),
+        Worker(name="old"),
+        Worker(name="fit", kinds={"probe": 1}),
+    ]
+
+    async def work(run):
+        if not workers:
+            raise StoppedError("it was kept")
+        await run.client.put(f"v1/workers/{len(workers)}", msgspec.json.encode(workers.pop(0)))
+        raise RetryError("no route")
+
+    entry, _ = hold(work)
+
+    assert (entry.phase, entry.status.problem, workers) == ("waiting", "no route", [])
+
+
 def test_a_worker_that_has_lost_its_lease_writes_nothing(hold):
     """Neither state nor status, and it leaves the lease of its successor."""
 
@@ -103,8 +123,10 @@ def test_the_lease_is_held_until_a_cancelled_job_has_ended(hold):
         ("default/a", b'{"settings": {"a": ' + b"[" * 100_000),
         ("default/a", b'{"namespace": "default", "name": "a", "kind": "probe"}'),
         ("default/a\n", msgspec.json.encode(msgspec.structs.replace(JOB, name="a\n"))),
+        ("default/a", msgspec.json.encode(msgspec.structs.replace(JOB, kind="k" * 1000))),
+        ("default/a", msgspec.json.encode(msgspec.structs.replace(JOB, settings={"a": "x" * 300_000}))),
     ],
-    ids=["no text", "no object", "too deep", "no id", "bad name"],
+    ids=["no text", "no object", "too deep", "no id", "bad name", "long kind", "large settings"],
 )
 def test_a_damaged_definition_is_a_flaw_of_its_job_only(path, value):
     """Reading it raises nothing."""
@@ -112,3 +134,12 @@ def test_a_damaged_definition_is_a_flaw_of_its_job_only(path, value):
 
     assert entry.flaw
     assert entry.job.path == path
+
+
+def test_a_status_with_an_impossible_time_is_ignored():
+    """`job show` computes with it."""
+    status = {"phase": "stopped", "generation": 1, "worker": "w", "since_ms": -(10**400), "updated_ms": 0}
+
+    assert (
+        entry_of("default/a", 1, msgspec.json.encode(JOB), msgspec.json.encode(status), None).status is None
+    )

@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from holdfast import Client
-from holdfast._session import unary
 from holdfast.changes import Consumer
-from holdfast.v1 import access_pb2, mirrors_pb2, placement_pb2, types_pb2
+from holdfast.v1 import mirrors_pb2, placement_pb2, types_pb2
+
+from holdfast_worker import calls
 
 KIND: Final = "mirror"
 """Also the name of the job: a namespace has one source."""
@@ -16,8 +17,6 @@ PEER_BYTES_MAX: Final = 256
 STATUS_S: Final = 15.0
 """It waits for every shard."""
 Role: Final = types_pb2.Mirror.Role
-
-_MODULES: Final = {"Access": access_pb2, "Mirrors": mirrors_pb2, "Placement": placement_pb2}
 
 
 @dataclass(frozen=True)
@@ -59,8 +58,7 @@ class Side:
 
     def of(self, namespace: str) -> Side:
         """Another namespace, over the same connections."""
-        own = self.client
-        return Side(Client(own._backend, own._watches, namespace=namespace, timeout_s=own.timeout_s))
+        return Side(calls.client_of(self.client, namespace))
 
     def is_same_cluster(self, other: Side) -> bool:
         """Two clusters may have the same name."""
@@ -104,22 +102,9 @@ class Side:
         """Calls a method of holdfast.v1.Mirrors for the namespace. The arguments are those of `call`."""
         return await self.call(f"Mirrors/{method}", namespace=self.namespace, **fields)
 
-    async def call(self, method: str, *, timeout_s: float = 0, at: bytes | None = None, **fields: Any) -> Any:
-        """Calls SERVICE/METHOD, which must be safe to repeat. at: a place, whose leader is asked first."""
-        service, _, name = method.partition("/")
-        module = _MODULES[service]
-        types = module.DESCRIPTOR.services_by_name[service].methods_by_name[name]
-        request = getattr(module, types.input_type.name)(**fields).SerializeToString()
-        shard = None if at is None else self._session.map.at(self.namespace, at)
-        answer = await unary.call(
-            self._session,
-            f"/holdfast.v1.{method}",
-            request,
-            timeout_s or self.client.timeout_s,
-            node=shard.leader if shard else 0,
-            waits_s=2 * fields.get("wait_ms", 0) / 1000,
-        )
-        return getattr(module, types.output_type.name).FromString(answer)
+    async def call(self, method: str, **arguments: Any) -> Any:
+        """As `calls.call`."""
+        return await calls.call(self.client, method, **arguments)
 
 
 def lag_s(status: mirrors_pb2.MirrorsStatusResponse) -> float | None:
