@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 
 import grpc
 import holdfast
@@ -16,7 +18,7 @@ from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
-from tests.integration.process_cluster import ProcessCluster, eventually
+from tests.integration.process_cluster import ProcessCluster, eventually, running
 from tests.integration.secured_cluster import command
 
 WAITING = {"timeout": 60, "wait_for_ready": True}
@@ -212,6 +214,34 @@ def test_a_refused_change_is_set_aside_until_it_is_tried_again(cluster, consume)
     consumer.wait("row/bad").result()
 
 
+def test_a_mistake_in_a_confirmation_confirms_nothing(cluster, consume):
+    """JSON and Node.js decode a text in `key` as base64. The change that was meant would be lost."""
+    command(cluster, "namespace create mistaken")
+    consumer = consume("mistaken")
+    consumer.put("row/1234")
+    page = consumer.page()
+    decoded = [{"key": base64.b64decode("row/1234"), "reason": "bad"}]
+    elsewhere = pb.ChangesConfirmRequest(receipt=page.receipt)
+
+    assert "key_text" in refusal(lambda: consumer.confirm([page], refusals=decoded))[1]
+    assert "is of namespace mistaken" in refusal(lambda: consumer.changes.Confirm(elsewhere, **WAITING))[1]
+    assert consumer.confirm([page], refusals=[{"key_text": "row/1234", "reason": "bad"}]) == 1
+    assert list(seen(consumer.take(refused=True))) == ["row/1234"]
+
+
+def test_every_change_of_a_page_with_text_has_its_text(cluster, consume):
+    """A stub reads an absent text as an empty one, and would confirm that."""
+    command(cluster, "namespace create texts --hashed")
+    consumer = consume("texts")
+    sizes = {"a": 1 << 20, "b": 1_000_000, "c": 1_000_000, "d": 1_000_000, "e": 1}
+    for name, size in sizes.items():
+        consumer.put(name, "v" * size)
+    pages = consumer.take()
+
+    assert {name: len(text) for name, (_, text) in seen(pages).items()} == sizes
+    assert [consumer.confirm([page]) for page in pages] == [len(page.changes) for page in pages]
+
+
 def test_unconfirmed_changes_are_dropped_only_on_request(cluster, consume):
     """Afterwards the consumer is told that it is gone, also if another one has its name."""
     command(cluster, "namespace create dropped")
@@ -269,6 +299,7 @@ def test_a_restore_keeps_the_consumer_and_tells_it(cluster, consume, tmp_path):
 
     assert "had not stored 1 change" in backup["warnings"][0]
     assert "has consumers" in command(cluster, restore, 3)["error"]
+    assert "has consumers" in command(cluster, f"{restore} --dry-run", 3)["error"]
     consumer.set(drop_consumer="c", discard_changes=True)
     assert "keeps changes for c" in command(cluster, restore)["notes"][-1]
     consumer.put("after")
@@ -276,6 +307,27 @@ def test_a_restore_keeps_the_consumer_and_tells_it(cluster, consume, tmp_path):
     assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
     command(cluster, f"{restore} --as beside")
     assert not command(cluster, "namespace show beside")["consumers"]
+
+
+def test_below_their_feature_level_all_uses_of_queues_name_the_upgrade(tmp_path):
+    """No refused write has an effect. After the upgrade, the same channel can use them."""
+    with running(tmp_path, nodes=1, extra="initial_level = 3") as old, old.nodes[1].channel() as channel:
+        cache, changes = CacheStub(channel), ChangesStub(channel)
+        key, step = {"key": b"k"}, {"key": b"k", "delete": {"removes": True}}
+        cache.Put(cache_pb2.PutRequest(key=key, value_text="v"), **WAITING)
+        calls = [
+            (cache.Put, cache_pb2.PutRequest(key=key, put={"cached": True})),
+            (cache.Delete, cache_pb2.DeleteRequest(key=key, delete={"removes": True})),
+            (cache.Txn, cache_pb2.TxnRequest(txn={"then": [step]})),
+            (changes.Take, pb.ChangesTakeRequest(consumer="c")),
+            (changes.Wait, pb.ChangesWaitRequest(key=b"k")),
+        ]
+        for method, request in calls:
+            assert "cluster upgrade" in refusal(partial(method, request, timeout=20))[1]
+        assert "upgrade" in refusal(lambda: Consumer(channel, "default"))[1]
+        assert cache.Get(cache_pb2.GetRequest(key=key), **WAITING).item.value == b"v"
+        command(old, "cluster upgrade --finalize")
+        assert not seen(Consumer(channel, "default").take())
 
 
 def test_a_creation_does_not_succeed_while_a_shard_lacks_the_queue(cluster, consume):

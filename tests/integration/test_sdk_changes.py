@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import datetime as dt
+import gc
 import itertools
 import json
 import re
@@ -110,6 +111,67 @@ def test_a_page_whose_handler_raises_stays_in_the_queue(client):
     with pytest.raises(holdfast.InvalidError, match="not a key of the page"):
         client.changes.follow("c", lambda page: {"K": "a mistake"})
     assert drained(client, "c") == {"k": b"v"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "field"),
+    [
+        ({"name": "Search Index"}, "name"),
+        ({"name": "c", "prefix": "p" * 1025}, "prefix"),
+        ({"name": "c", "starts_over": True}, "starts_over"),
+        ({"name": "c", "starts_over": True, "copies": True, "stores": True}, "starts_over"),
+    ],
+)
+def test_a_bad_setting_of_a_consumer_is_named(client, settings, field):
+    """The fake refuses what nodes refuse."""
+    with pytest.raises(holdfast.InvalidError, match=field):
+        client.changes.create(**settings)
+
+
+def test_a_consumer_that_is_created_again_keeps_its_size(client):
+    """A program creates its consumer at each start, also after an operator has raised the size."""
+    client.changes.create("c", bytes_max=200 << 20)
+    client.changes.create("c")
+
+    assert [each.bytes_max for each in client.changes.list()] == [200 << 20]
+
+
+def test_a_consumer_has_the_incarnation_of_the_node_that_answered(client, monkeypatch):
+    """After a recovery, a call may be answered before the client's stream has learned of it."""
+    with monkeypatch.context() as patch:
+        if not isinstance(client, FakeBlockingClient):
+            patch.setattr(client._client._backend.token, "incarnation", 7)
+        created, (listed,) = client.changes.create("c"), client.changes.list()
+
+    assert created.incarnation == listed.incarnation == client.changes.take(created).incarnation
+    assert reason_of(client.changes.take, created._replace(incarnation=7)) is Reason.BAD_TOKEN
+
+
+def test_errors_of_a_consumer_that_stores_name_their_cause(client):
+    """A late wait names the key, a wrong result the handler, and a transaction the write that it hides."""
+    storing(client)
+    client.put("k", "v")
+
+    with pytest.raises(holdfast.DeadlineError, match="b'k' is not known to be stored"):
+        client.changes.wait("k", timeout_s=0.2)
+    with pytest.raises(holdfast.InvalidError, match="the result of `handle`"):
+        client.changes.follow("db", lambda page: True)
+    assert reason_of(client.txn, [], [Step.put("t", "v"), Step.delete("t")]) is Reason.INVALID
+    assert drained(client) == {"k": b"v"}
+
+
+def test_closing_the_client_ends_its_follow(client, caplog):
+    """That is how another thread stops a consumer. Nothing is logged."""
+    own = FakeBlockingClient() if isinstance(client, FakeBlockingClient) else None
+    own = own or holdfast.connect_blocking(client._client._backend.streams.endpoints, namespace="shop")
+    own.changes.create("c")
+    closer = threading.Timer(0.1, own.close)  # most likely while `follow` waits
+
+    with pytest.raises(holdfast.ClientUnusableError):
+        own.changes.follow("c", print, on_round=lambda _: closer.ident or closer.start(), wait_s=10)
+    closer.join()
+    gc.collect()
+    assert "never retrieved" not in caplog.text
 
 
 def test_a_consumer_that_was_dropped_and_created_again_is_not_followed(client):

@@ -11,6 +11,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
+from holdfast._shared.consumers import settings_problem
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.units import HASH_BYTES
@@ -26,7 +27,6 @@ from holdfast_node.placement.plan import Part
 
 REPLICAS_MAX = 7
 NAMESPACES_MAX = 256
-_QUEUE_BYTES_MIN, _QUEUE_BYTES_MAX = MIB, MIB * MIB
 # The same limits as in the configuration.
 _BOUNDS = {"budget_bytes": (MIB, BUDGET_BYTES_MAX), "replicas": (1, REPLICAS_MAX), "unit_parts": (0, 16)}
 
@@ -236,18 +236,9 @@ def _changed_consumers(
         bytes_max=asked.bytes_max or (old.bytes_max if old else QUEUE_BYTES_DEFAULT),
     )
     kept[asked.name] = asked
-    problems = {
-        "name": not NAMESPACE.match(asked.name) and "use 1..64 characters of [a-z0-9._-]",
-        "prefix": len(asked.prefix) > KEY_BYTES_MAX and f"may have {KEY_BYTES_MAX} bytes",
-        "bytes_max": not _QUEUE_BYTES_MIN <= asked.bytes_max <= _QUEUE_BYTES_MAX
-        and f"must be {_QUEUE_BYTES_MIN}..{_QUEUE_BYTES_MAX}, not {asked.bytes_max}",
-        "starts_over": asked.starts_over
-        and (asked.stores or not asked.copies)
-        and "would lose changes: it needs `copies`, and excludes `stores`",
-    }
-    for field, problem in problems.items():
-        if problem:
-            return Refusal(Reason.INVALID, problem, f"set_consumer.{field}")
+    if problem := settings_problem(asked):
+        field, message = problem
+        return Refusal(Reason.INVALID, message, field)
     if old is not None and old._replace(bytes_max=asked.bytes_max) != asked:
         message = f"consumer {old.name} has other settings, and only bytes_max can change: drop it first"
         return Refusal(Reason.INVALID, message, "set_consumer")

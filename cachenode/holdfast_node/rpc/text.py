@@ -15,6 +15,8 @@ from holdfast_node import limits
 
 TEXT_BYTES_MAX = limits.MIB
 """For the response of a unary call."""
+PAGE_TEXT_BYTES_MAX = 3 * limits.MIB // 2
+"""For a page of changes. The largest key and value fit."""
 SLICE_WITH_TEXT_BYTES_MAX = 3 * limits.MIB
 """For a slice of a watch, bytes included. Only previous values can make a slice reach it."""
 _FIELDS = ("key", "value", "previous")
@@ -62,10 +64,15 @@ def add_text(response: Any, *, keys_only: bool = False) -> None:
             writer.fill(response)
 
 
-def add_text_to_changes(changes: Sequence[pb.Change]) -> None:
-    writer = _Writer(TEXT_BYTES_MAX)
-    for change in changes:
+def add_text_to_changes(changes: Sequence[pb.Change]) -> int:
+    """Returns how many have their text. The page must end there, as an absent text looks empty."""
+    writer, size = _Writer(PAGE_TEXT_BYTES_MAX), 0
+    for count, change in enumerate(changes):
+        size += len(change.key) + len(change.value)
+        if size > PAGE_TEXT_BYTES_MAX:
+            return count
         writer.fill(change)
+    return len(changes)
 
 
 def events_with_text(events: Sequence[bytes]) -> list[bytes]:

@@ -162,18 +162,27 @@ class Receipt(_message.Message):
 
     CONFIRM_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KEY_SUMS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
+    namespace: _builtins.str
     @_builtins.property
     def confirm(self) -> _cache_pb2.Confirm: ...
+    @_builtins.property
+    def key_sums(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Of a page with text: the CRC-32 of each key."""
+
     def __init__(
         self,
         *,
         confirm: _cache_pb2.Confirm | None = ...,
         incarnation: _builtins.int = ...,
+        namespace: _builtins.str = ...,
+        key_sums: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confirm", b"confirm"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirm", b"confirm", "incarnation", b"incarnation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirm", b"confirm", "incarnation", b"incarnation", "key_sums", b"key_sums", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

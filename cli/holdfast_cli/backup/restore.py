@@ -98,6 +98,7 @@ async def restore(
             raise _refused(
                 "the backup has rights on, which need TLS on all nodes: set it up, or add --no-users"
             )
+        _check_no_consumers(names.values(), known)
         steps = _Steps(client, known)
         await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
         notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
@@ -167,6 +168,17 @@ def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: boo
         raise _refused(
             f"the backup needs feature level {saved.feature_level}: see `holdfast cluster upgrade`"
         )
+
+
+def _check_no_consumers(names: Collection[str], known: pb.GetCatalogResponse) -> None:
+    """The cluster refuses this too, but only when the restore begins."""
+    for target in known.catalog.namespaces:
+        if target.consumers and target.name in names and target.name not in known.restore.staged:
+            raise _refused(
+                f"namespace {target.name} has consumers, which would lose their unconfirmed changes:"
+                f" {', '.join(each.name for each in target.consumers)}. Delete their jobs, drop them, or"
+                " restore beside it with -n NAME --as NEW"
+            )
 
 
 class _Steps:

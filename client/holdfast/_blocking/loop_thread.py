@@ -108,6 +108,8 @@ class LoopThread:
                 self._loop.call_soon_threadsafe(abandon)
             raise
         if task.cancelled():
+            if self._is_stopped:
+                raise ClientUnusableError(Reason.STOPPED, CLOSED)
             raise concurrent.futures.CancelledError
         return task.result()
 

@@ -55,13 +55,18 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
 
             return ask
 
+        def ended(task: asyncio.Task[int]) -> None:
+            asked.put_nowait(None)
+            if not task.cancelled():
+                task.exception()  # or asyncio would log it after `close`
+
         def start() -> asyncio.Task[int]:
             work = self._inner.follow(
                 consumer, relayed(handle), on_round=on_round and relayed(on_round), once=once,
                 refused=refused, empty=empty, parallel=parallel, limit=limit, wait_s=wait_s,
             )  # fmt: skip
             task = asyncio.create_task(work)
-            task.add_done_callback(lambda _: asked.put_nowait(None))
+            task.add_done_callback(ended)
             return task
 
         task = self._call(start)

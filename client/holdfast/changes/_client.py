@@ -11,11 +11,12 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from holdfast._process.home_loop import HomeLoop
+from holdfast._shared.consumers import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import SCAN_LIMIT_MAX, checked_revision, key_bytes
 from holdfast.changes._follow import Follower, Handled
 from holdfast.changes._results import ChangePage, Consumer, Refusals, Round, consumer_of, page_of
-from holdfast.errors import Reason, error
+from holdfast.errors import DeadlineError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.units import EVERYWHERE
@@ -31,9 +32,6 @@ SLOW_TIMEOUT_S: Final = 10.0
 
 class Service(Protocol):
     """holdfast.v1.Changes, and the methods of Placement for consumers."""
-
-    @property
-    def incarnation(self) -> int: ...
 
     @property
     def map(self) -> ShardMap: ...
@@ -85,13 +83,13 @@ class ChangeQueues:
             copies: it first gets the keys that exist.
             stores: it writes to a database. So it gets only writes and removals: no `delete`, expiry or
                 eviction, and nothing that `holdfast.patterns` caches. `wait` waits for it.
-            bytes_max: the size of its queue in each shard, at least 1 MiB. Default: 64 MiB.
+            bytes_max: the size of its queue in each shard, at least 1 MiB. Default: as before, or 64 MiB.
             starts_over: a full queue is dropped and the keys are copied again. Default: it refuses writes.
             copy_number: raise it to get all keys that exist once more. The queue stays.
             timeout_s: seconds until the call fails.
         """
         size = 0 if bytes_max is None else whole(bytes_max, "bytes_max")
-        if bytes_max is not None and not 1 << 20 <= size <= 1 << 40:
+        if bytes_max is not None and not QUEUE_BYTES_MIN <= size <= QUEUE_BYTES_MAX:
             raise invalid("bytes_max", f"must be 1 MiB to 1 TiB, not {size} bytes")
         settings: Any = {
             "name": _name(name),
@@ -103,15 +101,17 @@ class ChangeQueues:
             "copy_number": checked_revision("copy_number", copy_number),
         }
         request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
-        consumers = (await self._call("SetNamespace", request, self._slow(timeout_s))).namespace.consumers
-        return next(consumer_of(each, self._service.incarnation) for each in consumers if each.name == name)
+        found = await self._call("SetNamespace", request, self._slow(timeout_s))
+        return next(
+            consumer_of(each, found.incarnation) for each in found.namespace.consumers if each.name == name
+        )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Consumer]:
         """The consumers, each with what waits for it."""
         found = await self._call("ListNamespaces", placement_pb2.ListNamespacesRequest(), timeout_s)
         for namespace in found.namespaces:
             if namespace.name == self._client.namespace:
-                return [consumer_of(each, self._service.incarnation) for each in namespace.consumers]
+                return [consumer_of(each, found.incarnation) for each in namespace.consumers]
         raise error(Reason.UNKNOWN_NAMESPACE, f"there is no namespace {self._client.namespace!r}")
 
     async def drop(self, name: str, *, discard: bool = False, timeout_s: float | None = None) -> None:
@@ -170,10 +170,14 @@ class ChangeQueues:
             request.consumer_id, request.incarnation = page.consumer_id, page.incarnation
             return page
 
+        async def checked(page: ChangePage) -> Refusals | None:
+            _receipt(page, refusals := await call(page), "the result of `handle`")
+            return refusals
+
         cuts = partial(self._cuts, consumer.prefix if isinstance(consumer, Consumer) else b"")
-        handle, on_round = _awaiting(handle, "handle"), on_round and _awaiting(on_round, "on_round")
+        call, on_round = _awaiting(handle, "handle"), on_round and _awaiting(on_round, "on_round")
         check = self._client._home.check
-        follower = Follower(take, self.confirm, cuts, check, handle, on_round, parallel, once, empty)
+        follower = Follower(take, self.confirm, cuts, check, checked, on_round, parallel, once, empty)
         return await follower.run()
 
     async def take(
@@ -233,7 +237,11 @@ class ChangeQueues:
         request = pb.ChangesWaitRequest(
             namespace=namespace, key=raw, revision=checked_revision("revision", revision)
         )
-        await self._call("Wait", request, timeout_s, self._service.map.units_of(namespace).placed(raw))
+        try:
+            await self._call("Wait", request, timeout_s, self._service.map.units_of(namespace).placed(raw))
+        except DeadlineError as problem:  # the last attempt often ends without a word from its node
+            message = f"{raw[:80]!r} is not known to be stored yet ({problem.message})"
+            raise error(Reason.DEADLINE, f"{message}: see `holdfast consumer list`") from None
 
     # ---- parts ----
 
@@ -288,16 +296,16 @@ def _name(given: str) -> str:
     return given
 
 
-def _receipt(page: ChangePage, refusals: Refusals | None) -> dict[str, Any]:
+def _receipt(page: ChangePage, refusals: Refusals | None, name: str = "refusals") -> dict[str, Any]:
     """The fields that confirm a page. A mistaken key would confirm the change that was meant."""
     if refusals is None:
         return {"receipt": page.receipt}
     if not isinstance(refusals, Mapping):
-        raise wrong_type("refusals", "None or {key: reason}", refusals)
+        raise wrong_type(name, "None or {key: reason}", refusals)
     keys, listed = {change.key for change in page.changes}, []
     for key, reason in refusals.items():
-        if (raw := key_bytes(key, "refusals")) not in keys:
-            raise invalid("refusals", f"{key!r} is not a key of the page")
+        if (raw := key_bytes(key, name)) not in keys:
+            raise invalid(name, f"{key!r} is not a key of the page")
         shown = str(reason)[:REASON_CHARACTERS_MAX].encode(errors="replace").decode()
         listed.append({"key": raw, "reason": shown or "no reason was given"})
     return {"receipt": page.receipt, "refusals": listed}

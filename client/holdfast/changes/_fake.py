@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from holdfast._shared.consumers import settings_problem
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import UNSTORED
@@ -73,6 +74,8 @@ class FakeChanges:
         steps: Any = [operation]
         if operation.HasField("txn"):
             steps = txn.then if all(map(store.holds, txn.compares)) else txn.otherwise
+        if any(queue.stores(key) for queue in queues for key in _hidden_writes(steps)):
+            raise invalid("txn", "a plain delete or a cached put follows a write of the same key")
         cached = {step.key for step in steps if step.put.cached or step.increment.cached}
         if any(queue.stores(key) and key in queue.changes for queue in queues for key in cached):
             raise error(Reason.BUSY, "a change of the key is not in the database yet", field=UNSTORED)
@@ -113,9 +116,12 @@ class FakeChanges:
 
     async def _create(self, request: Any, _: float) -> Any:
         asked = request.set_consumer
-        asked.bytes_max = asked.bytes_max or 64 << 20
+        known = self._queues.get(asked.name)
+        asked.bytes_max = asked.bytes_max or (known.consumer.bytes_max if known else 64 << 20)
         asked.copies |= asked.copy_number > 0
-        if known := self._queues.get(asked.name):
+        if problem := settings_problem(asked):
+            raise error(Reason.INVALID, problem[1], field=problem[0])
+        if known:
             if asked.copy_number > known.consumer.copy_number:
                 known.consumer.copy_number, known.consumer.copies, known.copied_to = (
                     asked.copy_number,
@@ -132,7 +138,9 @@ class FakeChanges:
         else:
             asked.id = self._created = self._created + 1
             self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None)
-        return placement_pb2.SetNamespaceResponse(namespace=placement_pb2.Namespace(consumers=[asked]))
+        return placement_pb2.SetNamespaceResponse(
+            namespace={"consumers": [asked]}, incarnation=self.incarnation
+        )
 
     async def _drop(self, request: Any, _: float) -> None:
         name = request.drop_consumer
@@ -142,14 +150,14 @@ class FakeChanges:
         self._queues.pop(name, None)
 
     async def _list(self, *_: object) -> Any:
-        response = placement_pb2.ListNamespacesResponse()
+        response = placement_pb2.ListNamespacesResponse(incarnation=self.incarnation)
         consumers = response.namespaces.add(name=self._namespace).consumers
         for queue in self._queues.values():
             consumers.append(queue.consumer)
             figures = consumers[-1].figures
             figures.refused = sum(bool(change.refusal) for change in queue.changes.values())
             figures.keys = len(queue.changes) - figures.refused
-            figures.copying_shards = queue.copied_to is not None
+            figures.copying_shards = int(queue.copied_to is not None)
         return response
 
     def _queue(self, name: str, number: int) -> _Queue:
@@ -173,6 +181,8 @@ class FakeChanges:
         ]
 
     async def _take(self, request: Any, timeout_s: float) -> Any:
+        if request.incarnation not in (0, self.incarnation):
+            raise error(Reason.BAD_TOKEN, "the cluster was recovered or created again", field="incarnation")
         if request.receipt:
             await self._confirm(request, timeout_s)
             self._backend.watches.deliver()
@@ -235,6 +245,20 @@ class FakeChanges:
                     await woken
                     self._follow_history()
         return holds()
+
+
+def _hidden_writes(steps: Any) -> Iterator[bytes]:
+    """The keys whose write a later step would keep from a consumer that stores."""
+    written: dict[bytes, str] = {}
+    for step in steps:
+        kind = step.WhichOneof("kind")
+        if step.put.cached or step.increment.cached:
+            if step.key in written:
+                yield step.key
+        elif step.delete.removes or kind in ("put", "increment"):
+            written[step.key] = kind
+        elif kind == "delete" and written.get(step.key, kind) != kind:
+            yield step.key
 
 
 def _message(change: Change, now_ms: int) -> cache_pb2.Change:

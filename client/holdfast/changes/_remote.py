@@ -32,10 +32,6 @@ class RemoteChanges:
         self._map_at = time.monotonic() + MAP_EVERY_S
 
     @property
-    def incarnation(self) -> int:
-        return self._session.token.incarnation
-
-    @property
     def map(self) -> ShardMap:
         """Answers name neither leaders nor new shards, so a consumer renews its map now and then."""
         now = time.monotonic()

@@ -303,18 +303,22 @@ class RefusedKey(_message.Message):
 
     KEY_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    KEY_TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     reason: _builtins.str
     """For people. Required; cut to 200 bytes. Whoever may read or write the key can see it."""
+    key_text: _builtins.str
+    """Instead of key, for people: the key as text."""
     def __init__(
         self,
         *,
         key: _builtins.bytes = ...,
         reason: _builtins.str = ...,
+        key_text: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "key_text", b"key_text", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -48,7 +48,7 @@ class ChangesTakeRequest(_message.Message):
     for a fuller page. 0: do not wait.
     """
     text: _builtins.bool
-    """Also return keys and values as text. Default: false."""
+    """Also return keys and values as text, unless they are not UTF-8. Default: false."""
     until: _builtins.bytes
     """The place before which the round ends, so that ranges can be taken in parallel. Absent: after the last one."""
     receipt: _builtins.bytes

@@ -1858,8 +1858,11 @@ class ListNamespacesResponse(_message.Message):
 
     NAMESPACES_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     warning: _builtins.str
     """Why the placement leader has not answered: this is the node's own copy, without sizes. Empty: it has."""
+    incarnation: _builtins.int
+    """As Welcome.incarnation: what a consumer sends to learn of a later recovery. 0: the node is too old."""
     @_builtins.property
     def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[Global___Namespace]:
         """Those in which the caller has any right. Their content is only counted if it may read or monitor all of it."""
@@ -1869,10 +1872,11 @@ class ListNamespacesResponse(_message.Message):
         *,
         namespaces: _abc.Iterable[Global___Namespace] | None = ...,
         warning: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespaces", b"namespaces", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "namespaces", b"namespaces", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2048,7 +2052,10 @@ class SetNamespaceResponse(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     EXPLANATION_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
+    incarnation: _builtins.int
+    """As in ListNamespacesResponse."""
     @_builtins.property
     def namespace(self) -> Global___Namespace: ...
     def __init__(
@@ -2056,10 +2063,11 @@ class SetNamespaceResponse(_message.Message):
         *,
         namespace: Global___Namespace | None = ...,
         explanation: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "incarnation", b"incarnation", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

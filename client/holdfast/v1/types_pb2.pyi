@@ -543,7 +543,7 @@ class Consumer(_message.Message):
     copies: _builtins.bool
     """It first gets the keys that exist."""
     bytes_max: _builtins.int
-    """The size of its queue in one shard, counted as the keys are, at least 1 MiB. 0: 64 MiB."""
+    """The size of its queue in one shard, counted as the keys are, at least 1 MiB. 0: as before, or 64 MiB."""
     starts_over: _builtins.bool
     """A full queue is dropped and the keys are copied again; needs `copies`, and excludes `stores`. Default: writes
     are refused with OUT_OF_SPACE.

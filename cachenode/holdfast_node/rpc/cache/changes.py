@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Any, Final
+from zlib import crc32
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.protocol.arguments import checked_namespace
@@ -78,26 +79,27 @@ class ChangesService:
         pause_s = 0.0
         while True:
             await self._waits.for_page(request, consumer.id, waits_until, call)
-            response = await self._first_page(namespace, take, answer_at, call)
+            response = await self._first_page(request, take, answer_at, call)
             if response.receipt or self._context.now() >= waits_until or self._context.closing:
                 break
             await asyncio.sleep(pause_s)  # the hint was wrong, and may be so again
             pause_s = PAUSE_S
         response.confirmed = confirmed
-        if request.text:
-            add_text_to_changes(response.changes)
         return response
 
     async def _first_page(
-        self, namespace: str, take: cache_pb2.Take, answer_at: float, call: Call
+        self, request: pb.ChangesTakeRequest, take: cache_pb2.Take, answer_at: float, call: Call
     ) -> pb.ChangesTakeResponse:
         """Skips the pages that have nothing to confirm, until `answer_at`."""
-        incarnation, times = self._context.incarnation, []
+        namespace, incarnation, times = request.namespace, self._context.incarnation, []
         async with aclosing(self._queues.pages(namespace, take, call)) as pages:
             async for page, complete_ms in pages:
                 times.append(complete_ms)
                 if page.changes or page.is_copy or self._context.now() >= answer_at:
                     break
+        if request.text and (count := add_text_to_changes(page.changes)) < len(page.changes):
+            page.places.end = self._place(namespace, "key", page.changes[count].key)
+            del page.changes[count:]
         response = pb.ChangesTakeResponse(
             changes=page.changes,
             places=page.places,
@@ -113,7 +115,10 @@ class ChangesService:
             confirm = cache_pb2.Confirm(
                 consumer=take.consumer, places=page.places, revision=page.revision, refused=take.refused
             )
-            response.receipt = Receipt(confirm=confirm, incarnation=incarnation).SerializeToString()
+            receipt = Receipt(confirm=confirm, incarnation=incarnation, namespace=namespace)
+            if request.text:
+                receipt.key_sums.extend(crc32(change.key) for change in page.changes)
+            response.receipt = receipt.SerializeToString()
         return response
 
     async def _confirm(self, request: pb.ChangesConfirmRequest, call: Call) -> pb.ChangesConfirmResponse:
@@ -130,38 +135,44 @@ class ChangesService:
         page = receipt.confirm
         if not page.consumer or page.refusals:
             raise messages.invalid("receipt", "is not that of a Take" if request.receipt else "is required")
+        if receipt.namespace != request.namespace:
+            why = f"is of namespace {receipt.namespace[:80]}, but the call is for {request.namespace}"
+            raise messages.invalid("receipt", why)
         self._check_incarnation(receipt.incarnation, "receipt")
         await self._queues.consumer(request.namespace, call, number=page.consumer)
-        span = KeyRange(page.places.start, page.places.end)
-        refusals = self._refusals(request.namespace, request.refusals, span)
+        refusals = self._refusals(request.refusals, receipt)
         return await self._queues.confirm(request.namespace, page, refusals, call)
 
     def _refusals(
-        self, namespace: str, refusals: Sequence[cache_pb2.RefusedKey], span: KeyRange
+        self, refusals: Sequence[cache_pb2.RefusedKey], receipt: Receipt
     ) -> dict[bytes, cache_pb2.RefusedKey]:
-        """By place, with reasons that are not too long. Raises INVALID."""
+        """By place, with reasons that are not too long. Raises INVALID.
+
+        A mistaken key would confirm the change that was meant. Who reads text is likely to send it as `key`,
+        where JSON decodes it as base64. So the receipt of such a page knows its keys.
+        """
         if len(refusals) > limits.SCAN_ITEMS_MAX:
             raise messages.invalid(
                 "refusals", f"may have {limits.SCAN_ITEMS_MAX} keys, but has {len(refusals)}"
             )
-        found = {}
+        found, sums = {}, set(receipt.key_sums)
+        span = KeyRange(receipt.confirm.places.start, receipt.confirm.places.end)
         for at, each in enumerate(refusals):
-            place = self._place(namespace, f"refusals[{at}].key", each.key)
-            if place not in span:
-                raise messages.invalid(
-                    f"refusals[{at}].key", f"{each.key[:80]!r} is not of the receipt's page"
-                )
+            field = f"refusals[{at}].key"
+            key = _key_of(each, f"{field}_text")
+            place = self._place(receipt.namespace, field, key)
+            if place not in span or (sums and crc32(key) not in sums):
+                why = f"{key[:80]!r} is not of the receipt's page. To send a key as text, use key_text"
+                raise messages.invalid(field, why)
             if not each.reason:
                 raise messages.invalid(f"refusals[{at}].reason", "is required")
             reason = each.reason.encode()[: limits.REFUSAL_REASON_BYTES_MAX].decode(errors="ignore")
-            found[place] = cache_pb2.RefusedKey(key=each.key, reason=reason)
+            found[place] = cache_pb2.RefusedKey(key=key, reason=reason)
         return found
 
     async def _wait(self, request: pb.ChangesWaitRequest, call: Call) -> pb.ChangesWaitResponse:
         namespace = await self._enter(request)
-        if request.key and request.key_text:
-            raise messages.invalid("key_text", "excludes key")
-        request.key, request.key_text = request.key or request.key_text.encode(), ""
+        request.key, request.key_text = _key_of(request, "key_text"), ""
         if self._context.gate.is_active:
             rights = call.caller.enter(namespace)
             if not request.key.startswith(rights.read + rights.write):
@@ -200,6 +211,12 @@ class ChangesService:
                 f" not {incarnation}. It may have lost changes, so compare its keys with the consumer's"
             )
             raise error(Reason.BAD_TOKEN, message, field=field)
+
+
+def _key_of(message: pb.ChangesWaitRequest | cache_pb2.RefusedKey, text_field: str) -> bytes:
+    if message.key and message.key_text:
+        raise messages.invalid(text_field, "excludes key")
+    return message.key or message.key_text.encode()
 
 
 def _checked_span(request: pb.ChangesTakeRequest) -> KeyRange:

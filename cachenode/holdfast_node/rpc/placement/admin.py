@@ -266,7 +266,7 @@ class PlacementAdmin:
         grants = call.caller.grants("Placement/ListNamespaces")
 
         async def stored(leading: Leading, _: Any) -> pb.ListNamespacesResponse:
-            state, answer = leading.state, pb.ListNamespacesResponse()
+            state, answer = leading.state, pb.ListNamespacesResponse(incarnation=leading.state.incarnation)
             for name in filter(grants.sees, sorted(state.namespaces)):
                 may_count = grants.may_monitor or b"" in grants.to_keys(name).read
                 loads = leading.loads.shards if may_count else {}
@@ -280,6 +280,7 @@ class PlacementAdmin:
         known = placement_convert.known_namespaces(self._core.namespaces, self._core.routing.map)
         return pb.ListNamespacesResponse(
             namespaces=[space for space in known if grants.sees(space.name)],
+            incarnation=self._context.incarnation,
             warning=self._leader.why_no_leader(),
         )
 
@@ -331,7 +332,11 @@ class PlacementAdmin:
         message = placement_convert.namespace_message(answer.namespace, shards, leading.loads.shards)
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
-        return pb.SetNamespaceResponse(namespace=message, explanation=". ".join([answer.explanation, *notes]))
+        return pb.SetNamespaceResponse(
+            namespace=message,
+            explanation=". ".join([answer.explanation, *notes]),
+            incarnation=leading.state.incarnation,
+        )
 
     async def _delete_namespace(self, leading: Leading, request: Any) -> Any:
         if request.confirm != request.name:

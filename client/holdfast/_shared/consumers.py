@@ -1,0 +1,30 @@
+"""The limits of a consumer's settings, which nodes and the fake client both check."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
+
+QUEUE_BYTES_MIN: Final = 1 << 20
+QUEUE_BYTES_MAX: Final = 1 << 40
+
+
+def settings_problem(consumer: Any) -> tuple[str, str] | None:
+    """The field of a holdfast.v1.Consumer that is wrong, and a message that names it."""
+    problems = {
+        "name": not NAMESPACE.match(consumer.name)
+        and f"must have 1..64 characters of [a-z0-9._-], with a letter or digit at each end,"
+        f" but is {consumer.name[:80]!r}",
+        "prefix": len(consumer.prefix) > KEY_BYTES_MAX
+        and f"may have {KEY_BYTES_MAX} bytes, but has {len(consumer.prefix)}",
+        "bytes_max": not QUEUE_BYTES_MIN <= consumer.bytes_max <= QUEUE_BYTES_MAX
+        and f"must be {QUEUE_BYTES_MIN}..{QUEUE_BYTES_MAX}, not {consumer.bytes_max}",
+        "starts_over": consumer.starts_over
+        and (consumer.stores or not consumer.copies)
+        and "would lose changes: it needs `copies`, and excludes `stores`",
+    }
+    for field, problem in problems.items():
+        if problem:
+            return f"set_consumer.{field}", f"the consumer's {field} {problem}"
+    return None
