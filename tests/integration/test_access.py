@@ -103,6 +103,22 @@ def test_changes_of_roles_do_not_disturb_clients(cluster):
     assert cluster.run("cluster status")["epoch"] == epoch
 
 
+def test_the_audit_log_tells_a_removal_from_a_delete(cluster):
+    """Only a removal deletes a row. A confirmation is a write too."""
+    cluster.run("namespace create rows")
+    cluster.run("auth namespace rows --audit-writes")
+    with cluster.connect(cluster.user("bea", "admin -n rows"), namespace="rows") as client:
+        client.changes.create("db", stores=True)
+        client.delete("k")
+        client.remove("k")
+        client.changes.confirm(client.changes.take("db"))
+
+    def acts():
+        return {r["act"] for r in cluster.audit() if (r["event"], r.get("user")) == ("write", "bea")}
+
+    eventually(lambda: acts() == {"delete", "remove", "confirm"}, "the records are written")
+
+
 def test_history_and_audit_name_the_author(cluster):
     """Also of a forwarded call, and after a split. The audit log has no value and no secret."""
     cluster.run("namespace create kept")

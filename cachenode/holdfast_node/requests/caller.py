@@ -26,7 +26,7 @@ from holdfast.v1.placement_pb2 import JoinClusterRequest
 from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Claim, Gate
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
-from holdfast_node.cache.op import KIND_NAMES, PUT, Op
+from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
 _CLEARED: Final = ":cleared"
@@ -280,6 +280,8 @@ def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:
     fields: dict[str, Any] = {"act": KIND_NAMES[op.kind], "namespace": namespace}
     if op.consumer:
         return fields | {"act": "confirm" if op.is_write else "take", "consumer": op.consumer}
+    if op.kind == DELETE and op.meaning:
+        fields["act"] = "remove"
     if op.range is not None:
         return fields | keys_of(op, skip)._asdict()
     return fields | {"keys": [place[skip:] for place in op.keys()]}  # noqa: SIM118 - no dict

@@ -171,7 +171,8 @@ class ChangeQueues:
             return page
 
         async def checked(page: ChangePage) -> Refusals | None:
-            _receipt(page, refusals := await call(page), "the result of `handle`")
+            refusals: Refusals | None = await call(page)
+            _receipt(page, refusals, "the result of `handle`")
             return refusals
 
         cuts = partial(self._cuts, consumer.prefix if isinstance(consumer, Consumer) else b"")

@@ -139,7 +139,7 @@ class FakeChanges:
             asked.id = self._created = self._created + 1
             self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None)
         return placement_pb2.SetNamespaceResponse(
-            namespace={"consumers": [asked]}, incarnation=self.incarnation
+            namespace=placement_pb2.Namespace(consumers=[asked]), incarnation=self.incarnation
         )
 
     async def _drop(self, request: Any, _: float) -> None:
