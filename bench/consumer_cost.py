@@ -2,6 +2,7 @@
 
 Two clusters take turns at going first. One has a consumer: first its queue is only filled, then another
 process drains it. Each round gives one ratio of their rates, and one of all nodes' CPU time for a write.
+With `--before COMMIT` neither has a consumer, and the nodes of the second are those of that commit.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import itertools
 import random
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -20,6 +21,7 @@ import grpc
 import holdfast
 from holdfast.v1 import cache_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast_chaos.cluster import releases
 
 from bench import spread
 from bench.bench import Bench
@@ -29,10 +31,13 @@ from bench.processes import CpuMeter
 
 KEYS, VALUE, CONSUMER = 50_000, b"v" * 256, "bench"
 LOADS = {"sdk_put": 1, "sdk_put_many": BATCH, "stub_put": 1, "stub_put_many": BATCH}
+READS = {"sdk_get": 1, "stub_get": 1}
+SETTLE_S = 0.25
+"""In this time the consumer takes the last page, whose CPU time counts too."""
 
 
 class Writers:
-    """Each load overwrites `count` random keys."""
+    """Each load overwrites or reads `count` random keys."""
 
     def __init__(self, client: holdfast.Client, channel: grpc.aio.Channel) -> None:
         self.client, self._stub = client, CacheStub(channel)
@@ -58,6 +63,13 @@ class Writers:
         for key in self._random.sample(self._keys, count):
             request.rows.add(key=key).put.value = VALUE
         await self._stub.PutMany(request, timeout=30)
+
+    async def sdk_get(self, _: int) -> None:
+        await self.client.get(self._random.choice(self._keys))
+
+    async def stub_get(self, _: int) -> None:
+        key = cache_pb2.Key(key=self._random.choice(self._keys))
+        await self._stub.Get(cache_pb2.GetRequest(key=key), timeout=30)
 
 
 async def drain(endpoints: str) -> None:
@@ -87,7 +99,29 @@ async def draining(endpoints: str) -> AsyncIterator[None]:
         await process.wait()
 
 
-async def compare(sides: Sequence[Holdfast], rounds: int, seconds: float) -> None:
+async def compare(
+    both: Sequence[tuple[Writers, CpuMeter]],
+    label: str,
+    loads: Mapping[str, int],
+    options: argparse.Namespace,
+    settle_s: float = 0.0,
+) -> None:
+    """Prints a line for each load."""
+    for load, count in loads.items():
+        pairs = []
+        for order in itertools.islice(itertools.cycle((1, -1)), options.rounds):
+            pair = []
+            for writers, meter in both[::order]:
+                per_second, each_s = await measure(meter, options.seconds, count, getattr(writers, load), sum)
+                so_far_s = sum(meter.seconds().values())
+                await asyncio.sleep(settle_s)
+                pair.append((per_second, each_s * sum(meter.seconds().values()) / so_far_s))
+            pairs.append(pair[::order])
+        rate, used = (spread.of([mine[at] / other[at] for mine, other in pairs]) for at in (0, 1))
+        print(f"{load:14} {label}: rate {rate}, CPU {used}", flush=True)
+
+
+async def run(sides: Sequence[Holdfast], options: argparse.Namespace) -> None:
     async with AsyncExitStack() as stack:
         both = []
         for side in sides:
@@ -97,35 +131,30 @@ async def compare(sides: Sequence[Holdfast], rounds: int, seconds: float) -> Non
             )
             both.append((Writers(client, channel), CpuMeter(side.pids())))
             await both[-1][0].fill()
+        if options.before:
+            await compare(both, f"now / {options.before}", READS | LOADS, options)
+            return
         await both[0][0].client.changes.create(CONSUMER, stores=True)
-        for queue in ("filled", "drained"):
-            if queue == "drained":
-                await stack.enter_async_context(draining(sides[0].endpoints))
-            for load, count in LOADS.items():
-                pairs = []
-                for order in itertools.islice(itertools.cycle((1, -1)), rounds):
-                    pair = [
-                        await measure(meter, seconds, count, getattr(writers, load), sum)
-                        for writers, meter in both[::order]
-                    ]
-                    pairs.append(pair[::order])
-                rate, used = (spread.of([mine[at] / other[at] for mine, other in pairs]) for at in (0, 1))
-                print(f"{queue:8} {load:14} with / without a consumer: rate {rate}, CPU {used}", flush=True)
+        await compare(both, "filled queue / no consumer", LOADS, options)
+        async with draining(sides[0].endpoints):
+            await compare(both, "drained queue / no consumer", LOADS, options, SETTLE_S)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.consumer_cost", description=__doc__)
     parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=0.7, help="of each side in a round")
+    parser.add_argument("--seconds", type=float, default=0.8, help="of each side in a round")
+    parser.add_argument("--before", metavar="COMMIT", help="compare with its nodes, without any consumer")
     parser.add_argument("--drain", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.drain:
         asyncio.run(drain(options.drain))
         return
     with ExitStack() as stack:
-        homes = [Path(stack.enter_context(tempfile.TemporaryDirectory())) for _ in range(2)]
-        sides = [stack.enter_context(Bench(home).ours()) for home in homes]
-        asyncio.run(compare(sides, options.rounds, options.seconds))
+        bench = Bench(Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        earlier = releases.extract(options.before, bench.folder / "before") if options.before else None
+        sides = [stack.enter_context(bench.ours(environment=each)) for each in (None, earlier)]
+        asyncio.run(run(sides, options))
 
 
 if __name__ == "__main__":

@@ -211,6 +211,8 @@ CONSUMERS_MAX: Final = 4
 """Of the changes of one namespace."""
 QUEUE_BYTES_DEFAULT: Final = 64 * MIB
 """Of one consumer in one shard."""
+PAGE_CHANGES_MAX: Final = 4000
+"""Taking and confirming a page costs the nodes as much as 100 batched writes, however small it is."""
 REFUSAL_REASON_BYTES_MAX: Final = 200
 """Of a change that a consumer sets aside."""
 HISTORY_EVENTS_MAX: Final = 1_000_000

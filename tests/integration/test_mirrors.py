@@ -307,3 +307,13 @@ def test_a_restored_mirror_stays_one_and_needs_a_new_copy(cluster, pair_of, tmp_
     assert content(pair.mirror) == {b"a": b""}
     command(cluster, f"backup restore {backup} -n saved-us --as saved-copy")
     command(cluster, "put -n saved-copy a writable")
+
+
+def test_a_page_with_more_changes_than_an_entry_takes_is_applied(pair_of):
+    """A Take may return 4000."""
+    pair = pair_of("large")
+    pair.follow()
+    pair.round()
+    pair.source.put_many({f"k{number}": b"v" for number in range(1500)})
+    assert len(pair.round().changes) == 1500
+    assert content(pair.mirror) == content(pair.source)

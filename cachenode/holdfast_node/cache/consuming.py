@@ -58,6 +58,12 @@ def write(space: Keyspace, op: Op) -> OpResult:
         return _MARKER_WITHOUT_FLAG
     if not (op.meaning or space.has_full_queue or op.txn):
         return operations.write(space, op)
+    if op.meaning == CACHED and not (space.has_full_queue or op.txn):
+        return _fill(space, op) or _write_with_checks(space, op)
+    return _write_with_checks(space, op)
+
+
+def _write_with_checks(space: Keyspace, op: Op) -> OpResult:
     operations.expire_named(space, op)  # or the conditions would be judged by keys that are about to go
     space.queue_changes()
     steps = operations.expected_steps(space, op)
@@ -75,6 +81,20 @@ def write(space: Keyspace, op: Op) -> OpResult:
         else:
             steps = (op,)
         result = _queue_by_meaning(space, steps, result, has_revision=result.revision > revision)
+    return result
+
+
+def _fill(space: Keyspace, op: Op) -> OpResult | None:
+    """A short way for the usual cached write. None: a change of its key is not stored yet."""
+    space.queue_changes()
+    for queue in space.queues.values():
+        if queue.consumer.stores and (queue.records.get(op.key) or queue.refused.get(op.key)):
+            return None
+    result = operations.write(space, op)
+    changes = space.unqueued_changes()
+    for queue in space.queues.values():
+        if not queue.consumer.stores:
+            queue.add(changes, space.stamp_ms)
     return result
 
 

@@ -88,6 +88,8 @@ class LeaderTasks:
         self._group = shard.group
         self._clock = shard.clock
         self._policy = policy
+        self._chosen_from: object = None
+        self._chosen = Policy()
         self.stamps = GroupClock(shard.clock.monotonic())
         self._samples: dict[bytes, None] = {}
         self._evictor: Evictor | None = None
@@ -131,13 +133,11 @@ class LeaderTasks:
 
     def _configured(self) -> Policy:
         """The namespace's policy. The state's if that is newer: this node may have missed `--noevict`."""
-        state, policy = self._shard.state, self._policy
-        if policy is None or policy.epoch < state.policy.epoch:
-            return state.policy
-        kept = policy._replace(consumers=state.policy.consumers, mirror=state.policy.mirror)
-        if (policy.eviction is state.policy.eviction and policy == kept) or state.level < EVICTION_LEVEL:
-            return kept._replace(epoch=state.policy.epoch)
-        return policy
+        state = self._shard.state
+        inputs = self._policy, state.policy, state.level
+        if inputs != self._chosen_from:  # each turn of a leader asks
+            self._chosen_from, self._chosen = inputs, _chosen_policy(*inputs)
+        return self._chosen
 
     def holding_policy(self, done: ProposalDone) -> ProposalDone:
         """Proposes no policy until the result is called: it would undo the slice that a restore grows."""
@@ -479,3 +479,13 @@ def _keys_found(ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> l
             elif op.many is not None and result.many is not None:
                 keys += compress(op.many.keys, result.many.revisions)
     return keys
+
+
+def _chosen_policy(policy: Policy | None, present: Policy, level: int) -> Policy:
+    """See `LeaderTasks._configured`. The epoch rises only with the settings that it protects."""
+    if policy is None or policy.epoch < present.epoch:
+        return present
+    kept = policy._replace(consumers=present.consumers, mirror=present.mirror)
+    if (policy.eviction is present.eviction and policy == kept) or level < EVICTION_LEVEL:
+        return kept._replace(epoch=present.epoch)
+    return policy

@@ -315,12 +315,14 @@ class Reads:
         if refusal is not None:
             return refusal
         ops = read.ops[read.taken :] if read.taken else read.ops
-        served = self._as_mirror(level, ops) if self._shard.state.policy.mirror.role and ops else None
-        if isinstance(served, HoldfastError):
-            return served
+        age_ms = 0 if level is Level.LINEARIZABLE else self._age_ms(read)
+        if self._shard.state.policy.mirror.role and ops:
+            served = self._as_mirror(level, ops)
+            if isinstance(served, HoldfastError):
+                return served
+            level, age_ms = served or (level, age_ms)
         results = self._take(read, ops, bytes_max, within=within)
         read.taken += len(results)
-        level, age_ms = served or (level, 0 if level is Level.LINEARIZABLE else self._age_ms(read))
         return ReadAnswer(results, level, self._group.applied_index, age_ms)
 
     def _as_mirror(self, level: Level, ops: list[Op]) -> Served:

@@ -10,9 +10,8 @@ from typing import Any
 
 from holdfast._blocking.adapters import Adapter, blocking
 from holdfast._shared.protocol.argument_types import wrong_type
-from holdfast._shared.protocol.arguments import SCAN_LIMIT_MAX
 from holdfast.changes._client import ChangeQueues
-from holdfast.changes._results import ChangePage, Consumer, Refusals, Round
+from holdfast.changes._results import PAGE_CHANGES_MAX, ChangePage, Consumer, Refusals, Round
 from holdfast.errors import ClientUnusableError
 
 _Asked = tuple[Callable[[Any], Any], Any, "asyncio.Future[Any]"]
@@ -42,7 +41,7 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         refused: bool = False,
         empty: bool = False,
         parallel: int = 8,
-        limit: int = SCAN_LIMIT_MAX,
+        limit: int = PAGE_CHANGES_MAX,
         wait_s: float = 0.5,
     ) -> int:
         """See `ChangeQueues.follow`. The functions run in the caller's thread, one call at a time."""

@@ -13,9 +13,17 @@ from typing import Any, Final, Protocol
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.consumers import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
-from holdfast._shared.protocol.arguments import SCAN_LIMIT_MAX, checked_revision, key_bytes
+from holdfast._shared.protocol.arguments import checked_revision, key_bytes
 from holdfast.changes._follow import Follower, Handled
-from holdfast.changes._results import ChangePage, Consumer, Refusals, Round, consumer_of, page_of
+from holdfast.changes._results import (
+    PAGE_CHANGES_MAX,
+    ChangePage,
+    Consumer,
+    Refusals,
+    Round,
+    consumer_of,
+    page_of,
+)
 from holdfast.errors import DeadlineError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
@@ -25,6 +33,8 @@ from holdfast.v1 import placement_pb2
 
 PARALLEL_MAX: Final = 64
 WAIT_S_MAX: Final = 10.0
+CHANGE_MEMORY_BYTES: Final = 128
+"""The least that a change takes in this process, however short its key and value are."""
 REASON_CHARACTERS_MAX: Final = 200
 SLOW_TIMEOUT_S: Final = 10.0
 """The least default timeout of calls that carry a page, or that wait for all shards."""
@@ -133,7 +143,7 @@ class ChangeQueues:
         refused: bool = False,
         empty: bool = False,
         parallel: int = 8,
-        limit: int = SCAN_LIMIT_MAX,
+        limit: int = PAGE_CHANGES_MAX,
         wait_s: float = 0.5,
     ) -> int:
         """Calls `handle` with each page of changes, and confirms the page when it returns.
@@ -150,7 +160,7 @@ class ChangeQueues:
             empty: also call `handle` with pages that have no change.
             parallel: so many pages of different ranges are handled at a time, 1 to 64. As many again are
                 read ahead. A page has about 1 MiB at most, and less if there are more than 8.
-            limit: changes in a page, 1 to 1000.
+            limit: changes in a page, 1 to 4000.
             wait_s: the length of a round in which nothing changes, 0.01 to 10.
 
         Returns:
@@ -166,6 +176,7 @@ class ChangeQueues:
 
         async def take(places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
             request.page_bytes = follower.page_bytes
+            request.limit = min(limit, follower.page_bytes // CHANGE_MEMORY_BYTES)
             page = await self._take(request, places, handled, may_wait * wait_s, None)
             request.consumer_id, request.incarnation = page.consumer_id, page.incarnation
             return page
@@ -187,7 +198,7 @@ class ChangeQueues:
         *,
         start: bytes = b"",
         end: bytes = b"",
-        limit: int = SCAN_LIMIT_MAX,
+        limit: int = PAGE_CHANGES_MAX,
         wait_s: float = 0,
         refused: bool = False,
         timeout_s: float | None = None,
@@ -198,7 +209,7 @@ class ChangeQueues:
             consumer: or its name.
             start: `next` of the page before. Default: begin a round.
             end: the place before which the round ends. Default: after the last key.
-            limit: changes in the page, 1 to 1000.
+            limit: changes in the page, 1 to 4000.
             wait_s: if there is no change, wait for one this long, at most 10 s.
             refused: only the changes that are set aside, with the reasons.
             timeout_s: seconds until the call fails.
@@ -247,8 +258,8 @@ class ChangeQueues:
     # ---- parts ----
 
     def _take_request(self, consumer: str | Consumer, limit: int, refused: bool) -> pb.ChangesTakeRequest:
-        if not 1 <= whole(limit, "limit") <= SCAN_LIMIT_MAX:
-            raise invalid("limit", f"must be 1 to {SCAN_LIMIT_MAX}, not {limit}")
+        if not 1 <= whole(limit, "limit") <= PAGE_CHANGES_MAX:
+            raise invalid("limit", f"must be 1 to {PAGE_CHANGES_MAX}, not {limit}")
         known = consumer if isinstance(consumer, Consumer) else Consumer(consumer)
         return pb.ChangesTakeRequest(
             namespace=self._client.namespace,

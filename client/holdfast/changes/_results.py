@@ -10,10 +10,12 @@ from holdfast.keys import KeyRange
 from holdfast.types import EventKind
 from holdfast.v1 import changes_pb2, types_pb2
 
+PAGE_CHANGES_MAX: Final = 4000
 Refusals = Mapping[bytes, str]
 """The keys of a page that could not be applied, each with the reason."""
 
 _KINDS: Final = {int(kind): kind for kind in EventKind}
+_new = tuple.__new__  # a third of the time of the constructor
 
 
 class Backlog(NamedTuple):
@@ -134,14 +136,17 @@ def consumer_of(message: types_pb2.Consumer, incarnation: int) -> Consumer:
 
 def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: float) -> ChangePage:
     changes = [
-        Change(
-            _KINDS[each.kind],
-            each.key,
-            each.value if each.HasField("value") else None,
-            each.revision,
-            each.ttl_ms,
-            each.refusal,
-            each.copied,
+        _new(
+            Change,
+            (
+                _KINDS[each.kind],
+                each.key,
+                each.value or (b"" if each.HasField("value") else None),
+                each.revision,
+                each.ttl_ms,
+                each.refusal,
+                each.copied,
+            ),
         )
         for each in response.changes
     ]

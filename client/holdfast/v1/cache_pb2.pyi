@@ -127,9 +127,8 @@ class Take(_message.Message):
     consumer: _builtins.int
     """Consumer.id."""
     limit: _builtins.int
-    """1..1000. 0: 1000."""
-    refused: _builtins.bool
     """As in ChangesTakeRequest."""
+    refused: _builtins.bool
     copy_number: _builtins.int
     """BUSY until the shard has reached this Consumer.copy_number."""
     page_bytes: _builtins.int
@@ -198,18 +197,19 @@ Global___Confirm: _TypeAlias = Confirm  # noqa: Y015
 
 @_typing.final
 class ChangePage(_message.Message):
-    """All changes that a shard had queued for these places at this revision."""
+    """All changes that a shard had queued for these places at this revision. The fields are those of
+    ChangesTakeResponse, with the same numbers, so a node makes the response from these bytes.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     CHANGES_FIELD_NUMBER: _builtins.int
     PLACES_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
     IS_COPY_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
     MIDDLE_FIELD_NUMBER: _builtins.int
-    revision: _builtins.int
     is_copy: _builtins.bool
-    """As in ChangesTakeResponse."""
+    revision: _builtins.int
     middle: _builtins.bytes
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
@@ -220,8 +220,8 @@ class ChangePage(_message.Message):
         *,
         changes: _abc.Iterable[Global___Change] | None = ...,
         places: Global___Places | None = ...,
-        revision: _builtins.int = ...,
         is_copy: _builtins.bool = ...,
+        revision: _builtins.int = ...,
         middle: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015

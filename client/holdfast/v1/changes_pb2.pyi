@@ -41,10 +41,10 @@ class ChangesTakeRequest(_message.Message):
     consumer: _builtins.str
     """Its name."""
     limit: _builtins.int
-    """At most so many changes, 1..1000. 0: 1000. A page also ends at 1 MiB of values."""
+    """At most so many changes, 1..4000. 0: 4000. A page also ends at 1 MiB of keys and values, and in a copy at 1000 keys."""
     wait_ms: _builtins.int
     """If there is nothing between `from` and `until`, wait this long for a change there, but at most half of the call's
-    time. Set it only at the beginning of a round. If `receipt` has several changes, the call may also wait up to 50 ms
+    time. Set it only at the beginning of a round. If `receipt` has several changes, the call may also wait up to 200 ms
     for a fuller page. 0: do not wait.
     """
     text: _builtins.bool
@@ -61,7 +61,7 @@ class ChangesTakeRequest(_message.Message):
     """As in an earlier response. The call fails if they have changed. 0: not checked."""
     incarnation: _builtins.int
     page_bytes: _builtins.int
-    """A page ends with the value that reaches this size. 0, or more than 1 MiB: 1 MiB."""
+    """A page ends with the change that reaches this size. 0, or more than 1 MiB: 1 MiB."""
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.RefusedKey]:
         """With `receipt`, as in ChangesConfirmRequest."""
@@ -171,7 +171,7 @@ class ChangesConfirmRequest(_message.Message):
     receipt: _builtins.bytes
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.RefusedKey]:
-        """Keys of the page that the consumer could not apply, at most 1000. They are set aside with their values, until a
+        """Keys of the page that the consumer could not apply, at most 4000. They are set aside with their values, until a
         later change replaces them, or until they are confirmed from a Take with `refused`. They count for `bytes_max`.
         """
 

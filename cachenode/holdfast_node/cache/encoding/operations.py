@@ -410,11 +410,11 @@ def _decode_txn(sequence: int, message: pb.Operation, data: bytes, units: Units 
 
 def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | None) -> Op:
     part = message.take
-    span, limit = _queue_range("take", message, part), part.limit or limits.SCAN_ITEMS_MAX
+    span, limit = _queue_range("take", message, part), part.limit or limits.PAGE_CHANGES_MAX
     if message.not_after_ms:
         raise DecodeError("not_after_ms", "is for writes only")
-    if limit > limits.SCAN_ITEMS_MAX:
-        raise DecodeError("take.limit", f"may be up to {limits.SCAN_ITEMS_MAX}; it is {limit}")
+    if limit > limits.PAGE_CHANGES_MAX:
+        raise DecodeError("take.limit", f"may be up to {limits.PAGE_CHANGES_MAX}; it is {limit}")
     return Op(
         sequence, SCAN, b"", level=LINEARIZABLE, range=span, limit=limit, meaning=SET_ASIDE * part.refused,
         consumer=part.consumer, if_revision=part.copy_number, ttl_ms=part.page_bytes,

@@ -41,6 +41,11 @@ def counted_bytes(key: bytes, record: bytes) -> int:
     return len(key) + len(record) + RECORD_OVERHEAD
 
 
+def bytes_of(records: dict[bytes, bytes]) -> int:
+    """The sum of `counted_bytes`."""
+    return sum(map(len, records)) + sum(map(len, records.values())) + RECORD_OVERHEAD * len(records)
+
+
 def mark_of(key: bytes, record: bytes) -> bytes:
     """The mark of a key with a deadline. The reversed bytes of the deadline are big-endian, so they sort."""
     return record[16:8:-1] + key
@@ -65,7 +70,7 @@ class Bucket:
         """due: the marks of the records, if they are known."""
         self.start = start
         self.records = records
-        self.bytes = sum(map(len, records)) + sum(map(len, records.values())) + RECORD_OVERHEAD * len(records)
+        self.bytes = bytes_of(records)
         self.due = marks_of(records) if due is None else due
         # The keys in order, sorted when first needed and then kept up to date. None: not sorted yet.
         self.ordered: list[bytes] | None = None

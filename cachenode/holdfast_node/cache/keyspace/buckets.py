@@ -8,6 +8,8 @@ Invariants:
 - The first bucket starts at b''.
 - A bucket with more than BUCKET_KEYS_MAX keys is split immediately. Two neighbours that together hold at most
   a quarter of that are joined when one of them shrinks.
+- The exception is the only bucket of a short queue of changes, which may be 16 times as large. Its keys
+  come and go in batches, so a replica need not sort them or look for their buckets.
 - `deadlines` has exactly the deadlines of the records.
 - Results depend on the keys alone, never on the bounds of the buckets or the order in which keys were
   written.
@@ -25,8 +27,10 @@ from holdfast_node.cache.keyspace.bucket import (
     HEADER,
     HEADER_BYTES,
     NO_DEADLINE,
+    OWN,
     RECORD_OVERHEAD,
     Bucket,
+    bytes_of,
     counted_bytes,
     key_of,
     mark_of,
@@ -37,6 +41,7 @@ from holdfast_node.limits import BUCKET_KEYS_MAX
 
 _JOIN_KEYS_MAX = BUCKET_KEYS_MAX // 4
 _HALVED_BUCKETS_MIN = 8
+_ONLY_BUCKET_FACTOR = 16
 
 
 class Buckets:
@@ -117,25 +122,64 @@ class Buckets:
             self._join(bucket)
         return record
 
-    def remove_all(self, keys: list[bytes]) -> None:
-        """As `remove` for each, a bucket at a time. The keys exist, and are in order."""
-        first = 0
-        while first < len(keys):
-            at = bisect_right(self._starts, keys[first])
-            after = bisect_left(keys, self._starts[at], first) if at < len(self._starts) else len(keys)
-            bucket, gone, first = self._buckets[at - 1], keys[first:after], after
-            records = bucket.writable()
-            size = sum(map(len, map(records.pop, gone))) + sum(map(len, gone)) + RECORD_OVERHEAD * len(gone)
-            bucket.bytes -= size
-            bucket.ordered = None
-            self.byte_count -= size
-            self.key_count -= len(gone)
-            if bucket.due:
-                self.deadlines.count -= len(bucket.due)
-                bucket.due = [mark for mark in bucket.due if key_of(mark) in records]
-                self.deadlines.count += len(bucket.due)
-            if len(records) <= _JOIN_KEYS_MAX // 2 and len(self._buckets) > 1:
+    def set_all(self, records: dict[bytes, bytes]) -> None:
+        """As `set` for each. For a queue of changes: see the invariants."""
+        bucket = self._buckets[0]
+        if len(self._buckets) > 1 or bucket.due or marks_of(records):
+            for key, record in records.items():
+                self.set(key, record)
+            return
+        present = bucket.writable()
+        replaced = {key: present[key] for key in present.keys() & records.keys()}
+        present.update(records)
+        bucket.ordered = None
+        bucket.bytes += bytes_of(records) - bytes_of(replaced)
+        self.byte_count, self.key_count = bucket.bytes, len(present)
+        if len(present) > _ONLY_BUCKET_FACTOR * BUCKET_KEYS_MAX:
+            self.split_large((bucket,))
+
+    def remove_up_to(self, start: bytes, end: bytes, revision: int) -> int:
+        """Removes the records of [start, end) that are not newer than the revision. Returns how many.
+
+        For a queue of changes: see the invariants.
+        """
+        before, buckets, header_of = self.key_count, self.overlapping(start, end), HEADER.unpack_from
+        for bucket in buckets:
+            kept = {
+                key: record
+                for key, record in bucket.records.items()
+                if key < start or (end and key >= end) or header_of(record)[1] > revision
+            }
+            self._keep_only(bucket, kept)
+        removed = before - self.key_count
+        is_short = self.key_count <= min(4 * removed, _ONLY_BUCKET_FACTOR * BUCKET_KEYS_MAX // 2)
+        if is_short and not self.deadlines.count:
+            self._join_all()
+            return removed
+        self.split_large(buckets)  # or each small page would visit all keys
+        for bucket in buckets:
+            if len(bucket.records) <= _JOIN_KEYS_MAX // 2:
                 self._join(bucket)
+        return removed
+
+    def _keep_only(self, bucket: Bucket, kept: dict[bytes, bytes]) -> None:
+        size, due = bytes_of(kept), [mark for mark in bucket.due if key_of(mark) in kept]
+        self.key_count -= len(bucket.records) - len(kept)
+        self.byte_count -= bucket.bytes - size
+        self.deadlines.count -= len(bucket.due) - len(due)
+        bucket.records, bucket.bytes, bucket.due, bucket.ordered, bucket.shared = kept, size, due, None, OWN
+
+    def overlapping(self, start: bytes, end: bytes) -> list[Bucket]:
+        """The buckets that may have keys of [start, end). An empty end: to the last key."""
+        starts = self._starts
+        return self._buckets[bisect_right(starts, start) - 1 : bisect_left(starts, end) if end else None]
+
+    def first_key(self, start: bytes) -> bytes | None:
+        """The first one at or after `start`. Sorts no bucket."""
+        for bucket in self.buckets_from(start):
+            if later := [key for key in bucket.records if key >= start]:
+                return min(later)
+        return None
 
     def items(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Keys of [start, end) with their records, in order. An empty end: to the last key.
@@ -152,6 +196,20 @@ class Buckets:
                 if end and key >= end:
                     return
                 yield key, records[key]
+
+    def first_items(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], list[bytes]]:
+        """The first keys of `items`, and their records, at a third of the cost."""
+        found: list[bytes] = []
+        records: list[bytes] = []
+        for bucket in self.buckets_from(start):
+            if len(found) >= count or (end and bucket.start >= end):
+                break
+            keys = bucket.keys()
+            inside = keys[bisect_left(keys, start) : bisect_left(keys, end) if end else None]
+            del inside[count - len(found) :]
+            found += inside
+            records += map(bucket.records.__getitem__, inside)
+        return found, records
 
     def middle(self, start: bytes, end: bytes) -> bytes:
         """A place inside the range with about as many buckets on each side. Empty: it has only a few."""
@@ -300,6 +358,14 @@ class Buckets:
         self._insert(upper)
         self.deadlines.note(upper)
         return upper
+
+    def _join_all(self) -> None:
+        """No key may have a deadline."""
+        first = self._buckets[0]
+        for bucket in self._buckets[1:]:
+            first.writable().update(bucket.records)
+        first.bytes, first.ordered = self.byte_count, None
+        del self._starts[1:], self._buckets[1:]
 
     def _join(self, bucket: Bucket) -> None:
         """Joins a small bucket with a neighbour if both are small."""

@@ -21,11 +21,12 @@ See docs/design/change-queues.md.
 
 from __future__ import annotations
 
-import heapq
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
-from operator import itemgetter
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate
+from operator import add
 from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange
@@ -48,6 +49,7 @@ _ASIDE: Final = struct.Struct("<Q?H")
 _new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
+_PASSED_PAGES_MAX: Final = 16
 
 
 class PageLimit(NamedTuple):
@@ -92,9 +94,9 @@ class ChangeQueue:
         self.copy_revision = self.first_revision = revision
         self.replaced_revision = self.confirmations = 0
         self.age = QueueAge()
-        # For keys that had changed again when they were confirmed: the revision of that page, and the reason
-        # of a refusal. Not part of the state: a replica that lacks it learns it from the next confirmation.
-        self._passed: dict[bytes, tuple[int, str]] = {}
+        # For keys that had changed again when they were confirmed: range, revision and refusals of the latest
+        # pages. Not part of the state: a replica that lacks it learns it from the next confirmation.
+        self._passed: deque[tuple[KeyRange, int, dict[bytes, str]]] = deque(maxlen=_PASSED_PAGES_MAX)
 
     # ---- facts ----
 
@@ -110,7 +112,8 @@ class ChangeQueue:
         """Whether the range has changes, or has to be copied."""
         if not self._has_copied(span):
             return True
-        return self.records.key_count > 0 and any(self.records.items(*span))
+        first = self.records.first_key(span.start)
+        return first is not None and first in span
 
     def refusal_of(self, key: bytes) -> str:
         """Why the key's change is set aside; empty: it is not."""
@@ -124,7 +127,8 @@ class ChangeQueue:
         if self.records.get(key) is None:
             is_copied = any(key in span for span in self.copied)
             return "" if is_copied or keys.get(key) is None else None
-        page_revision, refusal = self._passed.get(key, (-1, ""))
+        pages = ((at, refusals.get(key, "")) for span, at, refusals in self._passed if key in span)
+        page_revision, refusal = max(pages, default=(-1, ""))
         return refusal if page_revision >= revision else None
 
     def has_missed(self, keys: Buckets, key: bytes, revision: int) -> bool:
@@ -163,11 +167,13 @@ class ChangeQueue:
             changes = [change for change in changes if change[0] == PUT]
         if not changes:
             return
-        revision, store = changes[-1][2], self.records.set
+        revision = changes[-1][2]
         self._note_arrival(stamp_ms, revision)
-        for change in changes:
-            record = change[3]
-            store(change[1], record if change[0] == PUT and record else self._record_of(change))
+        if consumer.stores or all(change[0] == PUT for change in changes):
+            self.records.set_all({change[1]: change[3] for change in changes})  # type: ignore[misc]  # no None
+        else:
+            for change in changes:
+                self.records.set(change[1], self._record_of(change))
         if self.refused.key_count:
             self._replace_refused([change[1] for change in changes], revision)
         if consumer.starts_over and self.is_full:
@@ -194,9 +200,12 @@ class ChangeQueue:
         for key in keys:
             if self.refused.remove(key) is not None:
                 self.replaced_revision = revision
+                self._passed.clear()  # these pages may have skipped the key
 
     def _record_of(self, change: Change) -> bytes:
         kind, key, revision, record = change[:4]
+        if kind == PUT and record is not None:
+            return record
         if kind == TOUCHED:  # its record has the revision of the value, which may have been taken
             assert record is not None, "a touch has a record"
             return HEADER.pack(0, revision, HEADER.unpack_from(record)[2]) + record[HEADER_BYTES:]
@@ -216,39 +225,43 @@ class ChangeQueue:
     ) -> ChangePage:
         """The first page of a range. keys, revision, stamp_ms: of the shard. Changes nothing."""
         is_copy, end = self._first_part(span)
-        found = self.records.items(span.start, end)
         if is_copy:
-            found = _without_repeats(heapq.merge(found, keys.items(span.start, end), key=itemgetter(0)))
-        items, following = self._first_items(found, limit)
-        changes = [_change_of(key, record, stamp_ms) for key, record in items]
-        if is_copy:
-            queued = self.records.get_all([key for key, _ in items])
-            pairs = zip(changes, queued, strict=True)
-            changes = [
-                each if record else _new(QueuedChange, (*each[:5], True, "")) for each, record in pairs
-            ]
-        middle = keys.middle(following, end) if is_copy and following else b""
-        return ChangePage(tuple(changes), KeyRange(span.start, following or end), revision, is_copy, middle)
+            return self._take_copy(keys, KeyRange(span.start, end), limit, revision, stamp_ms)
+        places, records = self.records.first_items(span.start, end, limit.changes + 1)
+        length = _page_length(places, records, limit)
+        changes = _changes_of(places[:length], records[:length], stamp_ms)
+        end = places[length] if length < len(places) else end
+        return ChangePage(tuple(changes), KeyRange(span.start, end), revision, False)
+
+    def _take_copy(
+        self, keys: Buckets, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
+    ) -> ChangePage:
+        """The page also ends when it has passed many keys that the consumer does not want."""
+        # The pages of a copy follow each other at once, so large ones would stall the writers.
+        limit = limit._replace(changes=min(limit.changes, limits.SCAN_ITEMS_MAX))
+        visits = limits.SCAN_VISITS_MAX if self.consumer.prefix else limit.changes
+        queued = dict(zip(*self.records.first_items(*span, visits + 1), strict=True))
+        found = dict(zip(*keys.first_items(*span, visits + 1), strict=True)) | queued
+        visited = sorted(found)
+        places = list(filter(self.consumer.wants, visited[:visits]))
+        records = [found[place] for place in places]
+        length = _page_length(places, records, limit)
+        changes = tuple(
+            each if each.key in queued else _new(QueuedChange, (*each[:5], True, ""))
+            for each in _changes_of(places[:length], records[:length], stamp_ms)
+        )
+        if left := places[length:] or visited[visits:]:
+            middle = keys.middle(left[0], span.end)
+            return ChangePage(changes, KeyRange(span.start, left[0]), revision, True, middle)
+        return ChangePage(changes, span, revision, True)
 
     def take_refused(self, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int) -> ChangePage:
         """As `take`, for the changes that are set aside."""
-        items, following = self._first_items(self.refused.items(*span), limit)
-        changes = tuple(_refused_change_of(key, record, stamp_ms) for key, record in items)
-        return ChangePage(changes, KeyRange(span.start, following or span.end), revision, False)
-
-    def _first_items(
-        self, found: Iterable[tuple[bytes, bytes]], limit: PageLimit
-    ) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        """The wanted ones that fit a page, and the key after them; b'': there is none."""
-        items: list[tuple[bytes, bytes]] = []
-        prefix, skipped, size = self.consumer.prefix, self.consumer.hash_bytes, 0
-        for visited, item in enumerate(found):
-            if len(items) >= limit.changes or size >= limit.size or visited >= limits.SCAN_VISITS_MAX:
-                return items, item[0]
-            if item[0].startswith(prefix, skipped):
-                items.append(item)
-                size += len(item[1])
-        return items, b""
+        places, records = self.refused.first_items(*span, limit.changes + 1)
+        length = _page_length(places, records, limit)
+        changes = tuple(_refused_change_of(places[at], records[at], stamp_ms) for at in range(length))
+        end = places[length] if length < len(places) else span.end
+        return ChangePage(changes, KeyRange(span.start, end), revision, False)
 
     def _first_part(self, span: KeyRange) -> tuple[bool, bytes]:
         """Whether the range begins with keys that have to be copied, and where that changes."""
@@ -277,7 +290,6 @@ class ChangeQueue:
                     _change_of(key, record, 0)._replace(copied=is_copied), record, reason, revision
                 )
                 self.records.remove(key)
-                self._passed.pop(key, None)
                 count += 1
         return count
 
@@ -312,22 +324,18 @@ class ChangeQueue:
             and len(copied := _united((*self.copied, span))) <= COPIED_RANGES_MAX
         ):
             self.copied = copied
-        removed, newer, following = _remove_up_to(self.records, span, revision)
-        passed = self._passed
-        for key in removed if passed else ():
-            passed.pop(key, None)
+        removed, following = _remove_up_to(self.records, span, revision)
+        done = KeyRange(span.start, following or span.end)
         if self.consumer.stores and revision >= self.replaced_revision:
-            for key in newer:
-                if key in refusals or passed.get(key, (-1,))[0] < revision:
-                    passed[key] = revision, refusals.get(key, "")
-        self.age = self.age.after(self.records, KeyRange(span.start, following or span.end), revision, now)
-        return len(removed), following
+            rewritten = {key: reason for key, reason in refusals.items() if self.records.get(key) is not None}
+            self._passed.append((done, revision, rewritten))
+        self.age = self.age.after(self.records, done, revision, now)
+        return removed, following
 
     def confirm_refused(self, span: KeyRange, revision: int) -> tuple[int, bytes]:
         """As `confirm`, for a page of `take_refused`."""
         self.confirmations += 1
-        removed, _, following = _remove_up_to(self.refused, span, revision)
-        return len(removed), following
+        return _remove_up_to(self.refused, span, revision)
 
     # ---- hand-over ----
 
@@ -353,19 +361,30 @@ class ChangeQueue:
         self.replaced_revision = max(self.replaced_revision, following.replaced_revision)
 
 
-def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[list[bytes], list[bytes], bytes]:
-    """Returns the keys that it has removed, those that are newer, and where to continue; b'': nowhere."""
-    found = list(islice(records.items(*span), limits.DELETE_VISITS_MAX + 1))
-    following = found.pop()[0] if len(found) > limits.DELETE_VISITS_MAX else b""
-    revision_of = HEADER.unpack_from
-    removed = [key for key, record in found if revision_of(record)[1] <= revision]
-    records.remove_all(removed)
-    newer = (
-        []
-        if len(removed) == len(found)
-        else [key for key, record in found if revision_of(record)[1] > revision]
-    )
-    return removed, newer, following
+def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[int, bytes]:
+    """Returns how many records it has removed, and where to continue; b'': nowhere."""
+    most, following = 2 * limits.DELETE_VISITS_MAX, b""  # a page, and as many keys that came after it
+    if sum(len(bucket.records) for bucket in records.overlapping(*span)) > most:
+        keys, _ = records.first_items(*span, most + 1)
+        following = keys[most] if len(keys) > most else b""
+    return records.remove_up_to(span.start, following or span.end, revision), following
+
+
+def _page_length(keys: list[bytes], records: list[bytes], limit: PageLimit) -> int:
+    """How many of the records fit a page. It ends with the one that reaches the limit on bytes."""
+    sizes = list(accumulate(map(add, map(len, keys), map(len, records[: limit.changes]))))
+    return min(len(sizes), bisect_left(sizes, limit.size) + 1)
+
+
+def _changes_of(keys: list[bytes], records: list[bytes], stamp_ms: int) -> list[QueuedChange]:
+    """As `_change_of` for each. Most are values without a deadline, which save the call."""
+    rows = zip(keys, records, map(HEADER.unpack_from, records), strict=True)
+    return [
+        _change_of(key, record, stamp_ms)
+        if deadline_ms or first & _GONE
+        else _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, 0, False, ""))
+        for key, record, (first, revision, deadline_ms) in rows
+    ]
 
 
 def _change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
@@ -383,15 +402,6 @@ def _refused_change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange
     rest = record[HEADER_BYTES + _ASIDE.size :]
     change = _change_of(key, record[:HEADER_BYTES] + rest[reason_bytes:], stamp_ms)
     return change._replace(revision=revision, copied=is_copied, refusal=rest[:reason_bytes].decode())
-
-
-def _without_repeats(items: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """The first item of each key."""
-    before = None
-    for item in items:
-        if item[0] != before:
-            before = item[0]
-            yield item
 
 
 def _united(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:

@@ -120,7 +120,8 @@ class Keyspace:
 
     def queue_changes(self) -> None:
         """Brings the queues up to date."""
-        if changes := self.unqueued_changes():
+        if len(self.history.events) != self._queued_events:
+            changes = self.unqueued_changes()
             for queue in self.queues.values():
                 queue.add(changes, self.stamp_ms)
 

@@ -29,11 +29,7 @@ class QueueAge(NamedTuple):
 
     def after(self, records: Buckets, span: KeyRange, page_revision: int, now: tuple[int, int]) -> QueueAge:
         """The age after a page was confirmed. records: those left. now: the shard's stamp and revision."""
-        waiting = _first_key(records, self.reached)
+        waiting = records.first_key(self.reached)
         if waiting is not None and waiting in span and page_revision >= self.round_revision:
-            waiting = _first_key(records, span.end) if span.end else None
+            waiting = records.first_key(span.end) if span.end else None
         return QueueAge(self.round_ms, *now) if waiting is None else self._replace(reached=waiting)
-
-
-def _first_key(records: Buckets, start: bytes) -> bytes | None:
-    return next((key for key, _ in records.items(start)), None)

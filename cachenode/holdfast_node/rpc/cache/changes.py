@@ -31,10 +31,10 @@ from holdfast_node.v1.frame_pb2 import Receipt
 WAIT_SHARE: Final = 0.5
 ANSWER_SHARE: Final = 0.75
 """Of a call's time: after these a Take no longer waits for changes, and no longer skips empty shards."""
-GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.05
+GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.2
 """A Take that may wait, and has confirmed several changes, lets the next ones add up for this long.
 
-A page costs the nodes as much as some hundred changes. Without the pause a quick consumer takes tiny ones.
+A page has a high fixed cost. Without the pause a quick consumer takes tiny ones.
 """
 
 
@@ -101,16 +101,12 @@ class ChangesService:
             page.places.end = self._place(namespace, "key", page.changes[count].key)
             del page.changes[count:]
         response = pb.ChangesTakeResponse(
-            changes=page.changes,
-            places=page.places,
-            is_copy=page.is_copy,
-            revision=page.revision,
-            middle=page.middle,
             next=b"" if page.places.end == take.places.end else page.places.end,
             incarnation=incarnation,
             complete_ms=min(times),
             consumer_id=take.consumer,
         )
+        response.MergeFromString(page.SerializeToString())  # a copy would make an object for each change
         if page.changes or page.is_copy:
             confirm = cache_pb2.Confirm(
                 consumer=take.consumer, places=page.places, revision=page.revision, refused=take.refused
@@ -151,9 +147,9 @@ class ChangesService:
         A mistaken key would confirm the change that was meant. Who reads text is likely to send it as `key`,
         where JSON decodes it as base64. So the receipt of such a page knows its keys.
         """
-        if len(refusals) > limits.SCAN_ITEMS_MAX:
+        if len(refusals) > limits.PAGE_CHANGES_MAX:
             raise messages.invalid(
-                "refusals", f"may have {limits.SCAN_ITEMS_MAX} keys, but has {len(refusals)}"
+                "refusals", f"may have {limits.PAGE_CHANGES_MAX} keys, but has {len(refusals)}"
             )
         found, sums = {}, set(receipt.key_sums)
         span = KeyRange(receipt.confirm.places.start, receipt.confirm.places.end)
@@ -224,8 +220,8 @@ def _checked_span(request: pb.ChangesTakeRequest) -> KeyRange:
     span = KeyRange(getattr(request, "from"), request.until)
     if not request.consumer:
         raise messages.invalid("consumer", "is required")
-    if request.limit > limits.SCAN_ITEMS_MAX:
-        raise messages.invalid("limit", f"may be up to {limits.SCAN_ITEMS_MAX}; it is {request.limit}")
+    if request.limit > limits.PAGE_CHANGES_MAX:
+        raise messages.invalid("limit", f"may be up to {limits.PAGE_CHANGES_MAX}; it is {request.limit}")
     for field, place in zip(("from", "until"), span, strict=True):
         if len(place) > limits.PLACE_BYTES_MAX:
             raise messages.invalid(field, f"may have {limits.PLACE_BYTES_MAX} bytes, but has {len(place)}")

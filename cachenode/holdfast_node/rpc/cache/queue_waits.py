@@ -31,6 +31,8 @@ from holdfast_node.shard.shard import Shard
 
 REVIEW_S: Final = 1.0
 """A waiter chooses its replicas again this often: they may be cut off, or their node may stop."""
+DUE_SHARE: Final = 0.75
+"""Of a full page. More changes arrive before it is taken, and those that do not fit need a second one."""
 
 
 class _Waiters:
@@ -95,12 +97,14 @@ class QueueWaits:
         span = KeyRange(getattr(request, "from"), request.until)
         entries = self._context.routing.map.overlapping(request.namespace, span)
         shards = [shard for shard in map(self._local, entries) if shard is not None]
+        limit = request.limit or limits.PAGE_CHANGES_MAX
+        size = min(request.page_bytes or limits.SCAN_BYTES_MAX, limits.SCAN_BYTES_MAX)
 
         def is_due(shard: Shard) -> bool:
             queue, waiters = shard.state.queues.get(consumer), self._waiters.get(shard)
             if queue is None or (waiters is not None and waiters.looks_after_confirm):
                 return True
-            return queue.records.key_count >= (request.limit or limits.SCAN_ITEMS_MAX)
+            return max(queue.records.key_count / limit, queue.records.byte_count / size) >= DUE_SHARE
 
         if not any(map(is_due, shards)):
             await self._until(shards, is_due, timeout_s)

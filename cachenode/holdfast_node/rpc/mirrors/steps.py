@@ -111,6 +111,6 @@ def _fitting(changes: Sequence[pb.Change]) -> int:
     size = 0
     for count, change in enumerate(changes):
         size += change.ByteSize() + CHANGE_OVERHEAD_BYTES
-        if count and size > limits.VALUE_BYTES_MAX:
+        if count == limits.SCAN_ITEMS_MAX or (count and size > limits.VALUE_BYTES_MAX):
             return count
     return len(changes)

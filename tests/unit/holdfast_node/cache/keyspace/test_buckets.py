@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import random
+from unittest import mock
 
 import pytest
+from holdfast_node.cache.keyspace import buckets as buckets_module
 from holdfast_node.cache.keyspace.bucket import (
     FROZEN,
     HEADER,
@@ -22,7 +24,7 @@ from hypothesis import strategies as st
 RECORD = pack_record(0, 1, 0, b"v")
 
 
-def check(buckets: Buckets, expected: dict[bytes, bytes]) -> None:
+def check(buckets: Buckets, expected: dict[bytes, bytes], keys_max: int = BUCKET_KEYS_MAX) -> None:
     """Counts, order and bounds are consistent."""
     row = list(buckets.buckets_from())
     starts = [bucket.start for bucket in row]
@@ -30,7 +32,7 @@ def check(buckets: Buckets, expected: dict[bytes, bytes]) -> None:
     assert starts == sorted(set(starts)) == buckets._starts
     assert [buckets.find(start) for start in starts] == row
     for bucket, end in zip(row, [*starts[1:], b"\xff" * 9], strict=True):
-        assert len(bucket.records) <= BUCKET_KEYS_MAX
+        assert len(bucket.records) <= keys_max
         assert all(bucket.start <= key < end for key in bucket.records)
         assert bucket.bytes == sum(counted_bytes(*item) for item in bucket.records.items())
         assert bucket.due == marks_of(bucket.records)
@@ -218,3 +220,34 @@ def test_shifted_changes_only_deadlines() -> None:
     })  # fmt: skip
     check(buckets, expected)
     assert moved.get(b"k000001") is buckets.get(b"k000001")
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_batches_of_a_queue_equal_single_writes_and_removals(seed: int) -> None:
+    """While it changes between one large bucket and many small ones. A shared copy stays as it was."""
+    source, buckets, expected = random.Random(seed), Buckets(), {}
+    places = [b"", *(b"%03d" % number for number in range(200))]
+    with mock.patch.multiple(buckets_module, BUCKET_KEYS_MAX=4, _JOIN_KEYS_MAX=2):
+        for revision in range(1, 80):
+            copy, copied = buckets.cut(b"", b""), dict(expected)
+            start, end = source.choice((sorted(source.sample(places, 2)), (source.choice(places), b"")))
+            if source.random() < 0.6:
+                deadline_ms = revision if source.random() < 0.05 else 0
+                keys = source.sample(places[1:], source.randrange(1, 30))
+                records = dict.fromkeys(keys, pack_record(0, revision, deadline_ms, b"v" * (revision % 7)))
+                buckets.set_all(records)
+                expected |= records
+            else:
+                start, end = source.choice(((start, end), (b"", b"")))
+                newest = revision - source.randrange(4)
+                inside = dict(buckets.items(start, end))
+                gone = [key for key, record in inside.items() if HEADER.unpack_from(record)[1] <= newest]
+                assert buckets.remove_up_to(start, end, newest) == len(gone)
+                expected = {key: record for key, record in expected.items() if key not in gone}
+            check(buckets, expected, keys_max=64)
+            check(copy, copied, keys_max=64)
+            assert (
+                list(zip(*buckets.first_items(start, end, 9), strict=True))
+                == [*buckets.items(start, end)][:9]
+            )
+            assert buckets.first_key(start) == min((key for key in expected if key >= start), default=None)

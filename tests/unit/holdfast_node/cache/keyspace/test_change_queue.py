@@ -172,3 +172,13 @@ def test_refused_changes_fill_the_queue():
     refusal = shard.put(b"next")
 
     assert (refusal.error, "1 refused" in refusal.message) == (Reason.OUT_OF_SPACE, True)
+
+
+def test_long_keys_count_for_the_size_of_a_page():
+    """Or a full page would exceed the 4 MiB that a stub receives by default."""
+    shard = Shard(DATABASE)
+    for number in range(1100):
+        shard.put(b"%01000d" % number)
+    page = shard.take(limit=4000)
+    assert 1000 < len(page.changes) < 1100
+    assert page.span.end == b"%01000d" % len(page.changes)
