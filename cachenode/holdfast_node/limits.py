@@ -207,8 +207,8 @@ KEY_OVERHEAD_BYTES: Final = 64
 BUCKET_KEYS_MAX: Final = 512
 BUDGET_BYTES_DEFAULT: Final = 256 * MIB
 BUDGET_BYTES_MAX: Final = MIB * MIB
-CONSUMERS_MAX: Final = 4
-"""Of the changes of one namespace."""
+CONSUMERS_MAX: Final = 16
+"""Of the changes of one namespace. Write-behind needs one for each table."""
 QUEUE_BYTES_DEFAULT: Final = 64 * MIB
 """Of one consumer in one shard."""
 PAGE_CHANGES_MAX: Final = 4000

@@ -243,7 +243,9 @@ def _changed_consumers(
         message = f"consumer {old.name} has other settings, and only bytes_max can change: drop it first"
         return Refusal(Reason.INVALID, message, "set_consumer")
     if len(kept) > CONSUMERS_MAX:
-        message = f"namespace {namespace.name} has {CONSUMERS_MAX} consumers, the limit: drop one first"
+        message = (
+            f"namespace {namespace.name} has {CONSUMERS_MAX} consumers, the limit: use another namespace"
+        )
         return Refusal(Reason.INVALID, message, "set_consumer")
     return tuple(kept.values())
 

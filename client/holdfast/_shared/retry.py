@@ -68,6 +68,8 @@ class Policy:
 
 UNSTORED: Final = "cached"
 """The `field` of a refusal for `is_unstored`."""
+NOT_YET: Final = "not yet: "
+"""Begins the reason for a change that its consumer only puts off. Whoever waits for it goes on waiting."""
 
 DEFAULT: Final = Policy()
 PERSISTENT: Final = Policy(no_quorum_patience_ms=math.inf, disk_full_patience_ms=math.inf, always_pauses=True)

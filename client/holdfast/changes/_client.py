@@ -88,7 +88,7 @@ class ChangeQueues:
         """Adds a consumer, which gets every change from now on. It may be repeated, to change `bytes_max`.
 
         Args:
-            name: 1 to 64 of a-z, 0-9, '.', '_' and '-'. A namespace has at most four consumers.
+            name: 1 to 64 of a-z, 0-9, '.', '_' and '-'. A namespace has at most 16 consumers.
             prefix: it gets only these keys.
             copies: it first gets the keys that exist.
             stores: it writes to a database. So it gets only writes and removals: no `delete`, expiry or

@@ -15,7 +15,7 @@ from typing import Any, Final
 from holdfast._shared.consumers import settings_problem
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.retry import UNSTORED
+from holdfast._shared.retry import NOT_YET, UNSTORED
 from holdfast.changes._results import Change
 from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
@@ -24,7 +24,7 @@ from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
 from holdfast.v1 import changes_pb2 as pb
 
-CONSUMERS_MAX: Final = 4
+CONSUMERS_MAX: Final = 16
 METHODS: Final = {"Take": "take", "Confirm": "confirm", "Wait": "wait", "ListNamespaces": "list"}
 
 
@@ -229,7 +229,8 @@ class FakeChanges:
             if not storing:
                 raise error(Reason.UNKNOWN_CONSUMER, f"no consumer stores {request.key!r}")
             waiting = [queue.changes[request.key] for queue in storing if request.key in queue.changes]
-            if refusal := next((change.refusal for change in waiting if change.refusal), ""):
+            reasons = (change.refusal for change in waiting if not change.refusal.startswith(NOT_YET))
+            if refusal := next(filter(None, reasons), ""):
                 raise error(Reason.NOT_STORED, f"the database has refused it: {refusal}")
             return not waiting
 

@@ -306,7 +306,9 @@ class RefusedKey(_message.Message):
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     reason: _builtins.str
-    """For people. Required; cut to 200 bytes. Whoever may read or write the key can see it."""
+    """For people. Required; cut to 200 bytes. Whoever may read or write the key can see it. If it begins with
+    "not yet: ", the consumer will try the change again soon, and Changes.Wait goes on waiting.
+    """
     key_text: _builtins.str
     """Instead of key, for people: the key as text."""
     def __init__(

@@ -1802,7 +1802,7 @@ class Namespace(_message.Message):
 
     @_builtins.property
     def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
-        """Only in answers. At most four."""
+        """Only in answers. At most 16."""
 
     @_builtins.property
     def mirror(self) -> _types_pb2.Mirror:

@@ -29,6 +29,7 @@ from itertools import accumulate
 from operator import add
 from typing import Final, NamedTuple
 
+from holdfast._shared.retry import NOT_YET
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 
@@ -123,13 +124,13 @@ class ChangeQueue:
     def verdict(self, keys: Buckets, key: bytes, revision: int) -> str | None:
         """Why the key's write of this revision was refused. Empty: it is confirmed. None: it still waits."""
         if refusal := self.refusal_of(key):
-            return refusal
+            return None if refusal.startswith(NOT_YET) else refusal
         if self.records.get(key) is None:
             is_copied = any(key in span for span in self.copied)
             return "" if is_copied or keys.get(key) is None else None
         pages = ((at, refusals.get(key, "")) for span, at, refusals in self._passed if key in span)
         page_revision, refusal = max(pages, default=(-1, ""))
-        return refusal if page_revision >= revision else None
+        return refusal if page_revision >= revision and not refusal.startswith(NOT_YET) else None
 
     def has_missed(self, keys: Buckets, key: bytes, revision: int) -> bool:
         """Whether the consumer may never get the key's write of this revision, because it came too early."""

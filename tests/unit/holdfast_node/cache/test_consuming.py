@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast.errors import Reason
 from holdfast.units import EVERYWHERE
+from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.op import SCAN, Op
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.state import State
@@ -35,6 +36,19 @@ def transact(state, names, key=b"row"):
 def queued(state):
     page = state.read(Op(0, SCAN, b"", range=EVERYWHERE, limit=10, consumer=DATABASE.id)).changes
     return [change.value for change in page.changes]
+
+
+@pytest.mark.parametrize("is_rewritten", [False, True])
+@pytest.mark.parametrize(("reason", "verdict"), [("too long", "too long"), ("not yet: locked", None)])
+def test_a_refusal_ends_a_wait_unless_it_says_not_yet(state, reason, verdict, is_rewritten):
+    """The consumer will try such a change again soon."""
+    put(state, b"row", b"new")
+    if is_rewritten:
+        put(state, b"row", b"newer")
+    state.queues[DATABASE.id].set_aside(Buckets(), {b"row": reason}, 1, 3)
+    state.queues[DATABASE.id].confirm(EVERYWHERE, 1, {b"row": reason}, (STAMP, 3))
+
+    assert state.verdicts(b"row", 1) == {"database": verdict}
 
 
 def test_a_mark_waits_for_a_write_whose_key_is_due(state):
