@@ -7,7 +7,7 @@ import json
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import aclosing, asynccontextmanager, closing
 
 import holdfast
 import pytest
@@ -22,6 +22,12 @@ from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
 ERROR, USAGE = 1, 2
+# Otherwise each start of a job waits 1.5 s: for the next look, and for other workers to go first.
+EAGER_WORKER = """
+import holdfast_cli, holdfast_worker.worker as worker
+worker.POLL_S, worker.YIELD_S = 0.1, 0
+holdfast_cli.main()
+"""
 
 
 class Site:
@@ -57,7 +63,7 @@ def site(tmp_path_factory):
         cluster.start(init=True)
         made = Site(cluster, home / "rows.db")
         words = ["worker", "--endpoints", cluster.endpoints, "--database", made.url]
-        with subprocess.Popen([sys.executable, "-m", "holdfast.cli", *words]) as worker:
+        with subprocess.Popen([sys.executable, "-c", EAGER_WORKER, *words]) as worker:
             try:
                 yield made
             finally:
@@ -113,9 +119,10 @@ def test_refused_writes_are_listed_tried_again_and_discarded(site):
     site.sql("CREATE TABLE orphans (key TEXT PRIMARY KEY, value TEXT REFERENCES parents)")
     with site.client("orphans") as client:
         site.run("write-behind create orphans -n orphans --table orphans")
+        client.put_many({key: f"parent of {key}" for key in "abcd"})
         for key in "abcd":
             with pytest.raises(HoldfastError, match="FOREIGN KEY") as raised:
-                stored(client, key, f"parent of {key}")
+                client.changes.wait(key)
             assert raised.value.reason is Reason.NOT_STORED
         listed = site.run("write-behind refused orphans")
         assert sorted((each["key"], each["value"]) for each in listed) == [
@@ -133,6 +140,17 @@ def test_refused_writes_are_listed_tried_again_and_discarded(site):
     ]  # fmt: skip
 
 
+def test_a_write_that_is_only_put_off_is_not_discarded(site):
+    """Whoever waits for it would take it for stored."""
+    with site.client("soon") as client:
+        site.run("write-behind create soon -n soon --to nowhere --table soon --no-wait")
+        client.put_many({"a": "v", "b": "v"})
+        client.changes.confirm(
+            client.changes.take("write-behind.soon"), {b"a": "no", b"b": "not yet: locked"}
+        )
+        assert site.run("write-behind discard soon --all") == {"discarded": 1}
+
+
 def test_a_command_that_fails_leaves_no_job_and_a_table_has_one(site):
     """A job that was deleted frees its table."""
     with site.client("single") as client:
@@ -146,6 +164,17 @@ def test_a_command_that_fails_leaves_no_job_and_a_table_has_one(site):
         site.run(create.format("a", "b"))
         stored(client, "b/k", "v")
     assert site.sql("SELECT * FROM single") == [("k", "v")]
+
+
+def test_a_command_that_fails_keeps_a_queue_that_it_has_found(site):
+    """As after a recovery that has lost the job. The next one stores those writes."""
+    with site.client("kept") as client:
+        client.changes.create("write-behind.kept", stores=True, copies=True)
+        client.put("k", "v")
+        site.run("write-behind create kept -n kept --table kept --copy", ERROR)
+        site.run("write-behind create kept -n kept --table kept --create-table")
+        client.changes.wait("k")
+    assert site.sql("SELECT * FROM kept") == [("k", "v")]
 
 
 def test_the_job_waits_for_a_table_that_has_changed_and_keeps_what_expires(site):
@@ -203,6 +232,17 @@ def in_this_process(site, name, act):
     asyncio.run(run())
 
 
+@asynccontextmanager
+async def running(job):
+    async with aclosing(job):
+        task = asyncio.create_task(job.run())
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+
 def test_a_recovered_cluster_stops_the_job(site):
     """Its rows may be newer than the keys."""
 
@@ -212,6 +252,28 @@ def test_a_recovered_cluster_stops_the_job(site):
             await write_behind.work(run)
 
     in_this_process(site, "recovered", act)
+
+
+def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
+    """The parent is written only when the child has been set aside."""
+    site.sql("CREATE TABLE late (key TEXT PRIMARY KEY, value TEXT REFERENCES late)")
+
+    async def act(run):
+        client, job = run.client, write_behind.WriteBehind(run)
+        hand_in = job._hand_in
+
+        async def hand_in_and_write(page):
+            reasons = await hand_in(page)
+            if reasons:
+                await client.put("parent", "parent")
+            return reasons
+
+        job._hand_in = hand_in_and_write
+        await client.put("child", "parent")
+        async with running(job):
+            await client.changes.wait("child", timeout_s=60)
+
+    in_this_process(site, "late", act)
 
 
 def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
@@ -234,12 +296,9 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
             return page
 
         job._changes.take, job._hand_in = take_and_write, lambda page: handed_in.set() or hand_in(page)
-        running = asyncio.create_task(job.run())
-        while run.items < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        running.cancel()
-        await asyncio.wait([running])
-        await job.aclose()
+        async with running(job):
+            while run.items < 2:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
 
     in_this_process(site, "race", act)
     assert site.sql("SELECT * FROM race") == [("k", "newer")]

@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import sys
+from contextlib import closing
 from decimal import Decimal
 
 import pytest
@@ -273,6 +274,8 @@ def test_a_copied_key_that_may_be_a_fill_replaces_no_row(database):
     assert database("SELECT * FROM t ORDER BY key") == [("a", 0), ("b", 0), ("c", 1)]
     database.store(worker, {"a": {"n": 2}}, copied=True)
     database.store(worker, {"b": {"n": 2}}, ttl_ms=5)
+    after_resolve = database.worker(columns=["n"], copy="none")
+    database.store(after_resolve, {"c": {"n": 3}}, copied=True, ttl_ms=5, refusal="earlier")
     assert database("SELECT * FROM t ORDER BY key") == [("a", 2), ("b", 2), ("c", 1)]
 
 
@@ -319,6 +322,49 @@ def test_a_trigger_or_the_size_of_an_index_refuses_only_its_row(database):
     )
     reasons = database.store(database.worker(), {"a": "1", "b": "2", "c": os.urandom(5000).hex()})
     assert (sorted(reasons), database("SELECT key FROM t")) == (["b", "c"], [("a",)])
+
+
+@both
+def test_an_update_that_a_trigger_skips_is_refused_unless_the_row_has_the_value(database):
+    """Triggers freeze rows, and suppress updates that change nothing."""
+    database("CREATE TABLE t (key text PRIMARY KEY, n numeric(5, 2))")
+    when = "TRIGGER f BEFORE UPDATE ON t FOR EACH ROW WHEN (old.key = 'frozen' OR old.n = new.n)"
+    if database.is_sqlite:
+        database(f"CREATE {when} BEGIN SELECT RAISE(IGNORE); END")
+    else:
+        database(
+            "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+            f"CREATE {when} EXECUTE FUNCTION f()",
+        )
+    worker = database.worker(columns=["n"])
+    assert database.store(worker, {key: {"n": 1} for key in ("frozen", "same", "other")}) == {}
+    reasons = database.store(worker, {"frozen": {"n": 2}, "same": {"n": 1}, "other": {"n": 2}})
+    assert reasons == {"frozen": "a trigger, rule or policy of the table has skipped the row"}
+
+
+@postgresql
+@pytest.mark.parametrize("kind", ["smallserial", "smallint GENERATED ALWAYS AS IDENTITY"])
+def test_an_update_takes_no_number_from_a_sequence(database, kind):
+    """An upsert does, so a busy job would use up an integer column within days."""
+    database(f"CREATE TABLE t (id {kind} PRIMARY KEY, cells text UNIQUE, place text)")
+    worker = database.worker(columns=["place"], key=column_of("cells"))
+    for keys in ("a", "a", "ab", "abc"):
+        assert database.store(worker, {key: {"place": keys} for key in keys}) == {}
+    assert database("SELECT * FROM t ORDER BY id") == [(1, "a", "abc"), (2, "b", "abc"), (3, "c", "abc")]
+
+
+@both
+def test_a_job_that_only_updates_needs_nothing_for_other_columns(database):
+    """As for a counter in a table of the application. It neither adds nor deletes a row."""
+    database(
+        "CREATE TABLE t (id int PRIMARY KEY, title text NOT NULL, value int)",
+        "INSERT INTO t VALUES (1, 'one', 0), (2, 'two', 0)",
+    )
+    worker = database.worker(only_updates=True)
+    reasons = database.store(worker, {"1": "5", "01": "6", "2": None, "3": "7"})
+    assert (sorted(reasons), "no row" in reasons["3"]) == (["01", "2", "3"], True)
+    assert list(database.store(worker, {"2": "8", "4": "9"}, copied=True, ttl_ms=5)) == ["4"]
+    assert database("SELECT * FROM t ORDER BY id") == [(1, "one", 5), (2, "two", 0)]
 
 
 @postgresql
@@ -462,7 +508,42 @@ def test_a_page_that_takes_too_long_is_stored_in_parts(database):
     assert database("SELECT count(*) FROM t") == [(10,)]
 
 
+@postgresql
+def test_transactions_grow_again_after_one_was_cancelled(database):
+    """Otherwise each row would have its own, until the job starts again."""
+    database(
+        KEY_AND_VALUE,
+        "CREATE SEQUENCE calls",
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF nextval('calls') = 1"
+        " THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(9); END IF; RETURN NULL; END $$",
+        "CREATE TRIGGER f AFTER INSERT ON t EXECUTE FUNCTION f()",
+    )
+    worker = database.worker()
+    for _ in range(4):
+        before = worker.table.position
+        database.store(worker, dict.fromkeys("abcd", "v"))
+    assert worker.table.position == before + 1
+
+
 # ---- other writers ----
+
+
+@postgresql
+def test_a_locked_row_holds_up_no_other(database, monkeypatch):
+    """Its write or removal is put off. A locked table puts off no row."""
+    monkeypatch.setattr("holdfast_worker.write_behind.postgresql.LOCK_MS", 20)
+    database(KEY_AND_VALUE, "INSERT INTO t VALUES ('a', 'old'), ('b', 'old'), ('c', 'old')")
+    worker, page = database.worker(), {"a": "new", "b": None, "c": "new", "d": "new"}
+    with database.engine.connect() as other:
+        other.exec_driver_sql("BEGIN; SELECT FROM t WHERE key < 'c' FOR UPDATE")
+        reasons = database.store(worker, page)
+        assert reasons == dict.fromkeys("ab", "not yet: another transaction keeps the row locked")
+        assert database("SELECT key FROM t WHERE value = 'new' ORDER BY key") == [("c",), ("d",)]
+        other.exec_driver_sql("COMMIT")
+        assert database.store(worker, page) == {}
+        other.exec_driver_sql("BEGIN; LOCK TABLE t")
+        with pytest.raises(Unusable, match="locked"):
+            database.store(worker, page)
 
 
 @both
@@ -484,6 +565,18 @@ def test_a_position_that_has_gone_back_fences_its_own_writer(database):
     database("UPDATE holdfast_positions SET position = position - 1")
     with pytest.raises(Unusable, match="position row has changed"):
         database.store(worker, {})
+
+
+@sqlite
+def test_a_claim_accepts_no_position_below_the_one_that_was_checked(database):
+    """The database may be restored between the two."""
+    database(KEY_AND_VALUE)
+    database.store(database.worker(), {"k": "v"})
+    with closing(Table(database.url, Mapping("t"), b"", creates=False)) as table:
+        seen = table.open()
+        database("UPDATE holdfast_positions SET position = 0")
+        with pytest.raises(Unusable, match="position row has changed"):
+            table.claim(seen, "default/job", "term")
 
 
 @postgresql

@@ -41,6 +41,9 @@ $ holdfast write-behind create notes --prefix note/ --table notes --create-table
 # Fields of JSON values in the columns of a table; the key user/7 has the row with the primary key 7
 $ holdfast write-behind create users --prefix user/ --table shop.users --column name,city=address.city
 
+# Counters in a column of rows that the application creates
+$ holdfast write-behind create views --prefix views/ --table articles --value views --update-only
+
 # Device documents
 $ holdfast write-behind create fleet -n fleet --devices --table devices --column desired,fw=reported.firmware
 """
@@ -76,6 +79,7 @@ def register(root: click.Group) -> None:
 )  # fmt: skip
 @click.option("--devices", is_flag=True, help="Store documents. Default columns: desired, reported, labels.")
 @click.option("--round", "rounds", is_flag=True, help="Round numbers and times that have too many digits.")
+@click.option("--update-only", is_flag=True, help="Neither add nor delete rows: such writes are refused.")
 @click.option("--create-table", is_flag=True, help="If it is missing. Columns are text, or COLUMN:TYPE.")
 @click.option("--copy", is_flag=True, help="Also store the keys that exist.")
 @click.option("--queue-size", type=BYTES, help="In each shard; then writes are refused. Default: 64MiB.")

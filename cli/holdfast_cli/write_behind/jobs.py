@@ -44,6 +44,7 @@ class Request:
     columns: tuple[str, ...]
     devices: bool
     rounds: bool
+    update_only: bool
     create_table: bool
     copy: bool
     queue_size: int | None
@@ -70,8 +71,10 @@ async def create(options: Options, request: Request) -> Outcome:
         if await jobs.get(job.namespace, job.name):
             advice = f"choose another name, or run `holdfast job delete {job.path}`"
             raise CommandError(f"job {job.path} already exists: {advice}", EXIT_REFUSED)
+        old = await _consumer(client, name)  # of a job that was lost: it may have writes
+        copies = request.copy or bool(old and old.copies)
         consumer = await client.changes.create(
-            name, prefix=prefix, stores=True, copies=request.copy, bytes_max=request.queue_size
+            name, prefix=prefix, stores=True, copies=copies, bytes_max=request.queue_size
         )
         settings = Settings(
             mapping=wanted, prefix=prefix_text(prefix), consumer_id=consumer.id,
@@ -87,9 +90,14 @@ async def create(options: Options, request: Request) -> Outcome:
             entry = await tracking.settled(jobs, entry.job)
             if entry.phase in {"retrying", "stopped"} and not await jobs.state(job):
                 await jobs.delete(job)
-                await client.changes.drop(name, discard=True)
+                if old is None:
+                    await client.changes.drop(name, discard=True)
                 raise CommandError(f"{await tracking.problem_of(jobs, entry)}. No job was created")
         return await _outcome(client, entry, waits=not request.no_wait)
+
+
+async def _consumer(client: Client, name: str) -> Consumer | None:
+    return next((each for each in await client.changes.list() if each.name == name), None)
 
 
 def _mapping_of(request: Request) -> mapping.Mapping:
@@ -105,8 +113,12 @@ def _mapping_of(request: Request) -> mapping.Mapping:
             known = ", ".join(mapping.DEVICE_FIELDS)
             example = f"{field.column}=reported.{field.path[0]}"
             raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
-    sources = whole + fields
-    return mapping.Mapping(table, schema, key, sources, request.keep_prefix, request.devices, request.rounds)
+    if request.update_only and request.create_table:
+        raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
+    return mapping.Mapping(
+        table, schema, key, whole + fields, keeps_prefix=request.keep_prefix, devices=request.devices,
+        rounds=request.rounds, only_updates=request.update_only,
+    )  # fmt: skip
 
 
 async def resolve(options: Options, name: str, trust: str, confirm: str | None, *, waits: bool) -> Outcome:
@@ -119,7 +131,7 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
     prefix = settings.prefix_bytes
     async with open_client(options, job.namespace) as client:
         jobs, changes = Jobs(client), client.changes
-        old = next((each for each in await changes.list() if each.name == job.consumer), None)
+        old = await _consumer(client, job.consumer)
         if trust == "database":
             _confirm_deletion(job, settings, old, confirm)
             await changes.drop(job.consumer, discard=True)
@@ -134,6 +146,8 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
         elif trust == "both" and old is None:
             note("warning: the job had no queue, so keys that were written meanwhile are not stored")
+        elif trust == "both" and (await jobs.state(job)).get("is_copying"):
+            note("warning: the job's copy had not ended, and its remaining keys are not stored")
         settings = msgspec.structs.replace(
             settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
             copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
+from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 from holdfast.client import Client
 from holdfast_worker.store import Entry, Jobs
@@ -34,12 +35,17 @@ async def discard(options: Options, name: str, keys: set[bytes] | None) -> int:
     job, count = await jobs.find(options, name), 0
     async with open_client(options, job.namespace) as client:
         async for page in _pages(client, job.consumer):
-            kept = {} if keys is None else {c.key: c.refusal for c in page.changes if c.key not in keys}
+            kept = {
+                each.key: each.refusal
+                for each in page.changes
+                # Whoever waits for a write that is only put off would take it for stored.
+                if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
+            }
             if len(kept) < len(page.changes):
                 await client.changes.confirm(page, kept)
                 count += len(page.changes) - len(kept)
             if keys:
-                keys.difference_update(change.key for change in page.changes)
+                keys.difference_update(each.key for each in page.changes if each.key not in kept)
     return count
 
 

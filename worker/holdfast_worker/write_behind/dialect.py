@@ -10,12 +10,16 @@ import sqlalchemy as sql
 
 from holdfast_worker.write_behind.cells import Column
 
-Verb = Literal["remove", "write", "add", "find"]
-"""What happens to a row. `add` leaves a row that exists as it is, and `find` only expects one."""
+Verb = Literal["remove", "write", "update", "add", "find"]
+"""What happens to a row. `write` is `update` or `add`, whichever applies. `find` only expects a row."""
 
 
 class Unusable(Exception):
     """The database or the table takes no rows now. The text names the cause."""
+
+
+class Locked(Unusable):
+    """The transaction was rolled back, as it has waited too long for another one."""
 
 
 class Refusal(NamedTuple):
@@ -74,12 +78,24 @@ class Dialect(abc.ABC):
         """For each key: how the column spells it, and the key of the row that equals it, or None."""
 
     @abc.abstractmethod
+    def holds(self, connection: sql.Connection, cells: Sequence[Any]) -> bool:
+        """Whether the table has this row."""
+
+    @abc.abstractmethod
+    def locked(self, connection: sql.Connection, keys: Sequence[Any]) -> list[int]:
+        """The indexes of the keys whose rows another transaction has locked. It locks the others."""
+
+    @abc.abstractmethod
     def refusal(self, problem: Any) -> Refusal | None:
         """Of an error of the driver. None: no row is to blame."""
 
     @abc.abstractmethod
     def is_late(self, problem: Any) -> bool:
         """Whether an error of the driver says that a statement took too long."""
+
+    @abc.abstractmethod
+    def is_lock(self, problem: Any) -> bool:
+        """Whether an error of the driver may mean that a row is locked."""
 
     def cause(self, problem: Any) -> str:
         """An error of the driver in one line."""

@@ -38,8 +38,11 @@ PROBE_S: Final = 5.0
 DOUBT_S: Final = 10.0
 """A job says that it works after its first round, or this time. A claim passes even if a row is locked."""
 REPORT_S: Final = 0.5
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
+RETRY_S_MIN, RETRY_S_MAX = 0.25, 60.0
 """Between the tries of refused rows. The pause doubles while none of them is stored."""
+PUT_OFF_S_MAX: Final = 2.0
+"""The same while one is only put off."""
+EARLY_KEYS_MAX: Final = 100_000
 RETRY_SHARE: Final = 0.1
 """Of the job's time, at most."""
 
@@ -84,7 +87,10 @@ class WriteBehind:
         self._storing = Storing(self._table, settings.copy)
         self._turn = asyncio.Lock()  # for the table
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
-        self._has_refused = asyncio.Event()
+        self._has_put_off = asyncio.Event()
+        # Rows that may need one of a later page, with the time of their own. A later round decides.
+        self._early: dict[bytes, int] = {}
+        self._complete_ms = 0
         self._figures: dict[str, object] = {}
         self._works_at = math.inf
 
@@ -170,17 +176,16 @@ class WriteBehind:
             changes = [change for page, _ in batch for change in page.changes]
             self._state.copied += sum(len(page.changes) for page, _ in batch if page.is_copy)
             async with self._turn:
-                refusals = await self._store(changes, is_new=True)
-            if any(refusal.may_be_order for refusal in refusals.values()):
-                self._has_refused.set()
+                refusals = await self._store(changes)
             for page, stored in batch:
+                self._put_off(page, refusals)
                 if not stored.cancelled():
-                    stored.set_result(_reasons(page, refusals))
+                    stored.set_result(self._reasons(page, refusals))
             if len(changes) < FULL_ROWS and not any(page.next for page, _ in batch):
                 await asyncio.sleep(began + GAP_S - time.monotonic())
 
-    async def _store(self, changes: Sequence[Change], *, is_new: bool) -> dict[bytes, Refusal]:
-        refusals = await self._storing.store(changes, is_new=is_new)
+    async def _store(self, changes: Sequence[Change]) -> dict[bytes, Refusal]:
+        refusals = await self._storing.store(changes)
         await self._save()
         self._run.count(len(changes) - len(refusals))
         return refusals
@@ -188,6 +193,7 @@ class WriteBehind:
     async def _on_round(self, ended: Round) -> None:
         if not ended.all_complete_ms:
             return
+        self._complete_ms = ended.all_complete_ms
         if self._state.is_copying:
             async with self._turn:
                 self._state.is_copying = False
@@ -197,35 +203,54 @@ class WriteBehind:
 
     # ---- refused rows ----
 
+    def _put_off(self, page: ChangePage, refusals: dict[bytes, Refusal]) -> None:
+        for key in (each.key for each in page.changes if each.key in refusals):
+            if refusals[key].may_be_order and len(self._early) < EARLY_KEYS_MAX:
+                self._early[key] = page.complete_ms
+            if key in self._early or refusals[key].reason.startswith(retry.NOT_YET):
+                self._has_put_off.set()
+
+    def _reasons(self, page: ChangePage, refusals: dict[bytes, Refusal]) -> Refusals:
+        reasons = {}
+        for key in (each.key for each in page.changes if each.key in refusals):
+            reason, may_be_order = refusals[key]
+            reasons[key] = retry.NOT_YET + reason if may_be_order and key in self._early else reason
+        return reasons
+
     async def _retry_refused(self) -> None:
         pause_s = RETRY_S_MIN
         while True:
             began = time.monotonic()
-            self._has_refused.clear()
-            stored = 0
+            self._has_put_off.clear()
+            self._early = {key: at_ms for key, at_ms in self._early.items() if at_ms >= self._complete_ms}
+            longest_s = PUT_OFF_S_MAX
             with _outages_pass():
-                stored, left = await self._retry_all()
+                stored, left, put_off = await self._retry_all()
                 self._report(details={"retried": {"stored": stored, "refused": left}})
-            pause_s = RETRY_S_MIN if stored else min(2 * pause_s, RETRY_S_MAX)
+                longest_s = (
+                    RETRY_S_MIN if stored else PUT_OFF_S_MAX if put_off or self._early else RETRY_S_MAX
+                )
+            pause_s = min(2 * pause_s, longest_s)
             await asyncio.sleep(max(RETRY_S_MIN, (time.monotonic() - began) / RETRY_SHARE))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s - RETRY_S_MIN):
-                    await self._has_refused.wait()
+                    await self._has_put_off.wait()
                 pause_s = RETRY_S_MIN / 2
 
-    async def _retry_all(self) -> tuple[int, int]:
-        """Returns how many rows are stored now, and how many are refused again."""
-        start, stored, left = b"", 0, 0
+    async def _retry_all(self) -> tuple[int, int, int]:
+        """Returns how many rows are stored now, how many are not, and how many of these are only put off."""
+        start, stored, left, put_off = b"", 0, 0, 0
         while True:
             async with self._turn:  # or a later write of a key could be stored between the take and the store
                 page = await self._changes.take(self._consumer, start=start, refused=True, limit=200)
-                refusals = await self._store(page.changes, is_new=False) if page.changes else {}
-            reasons = _reasons(page, refusals)
+                refusals = await self._store(page.changes) if page.changes else {}
+            reasons = self._reasons(page, refusals)
             if reasons != {change.key: change.refusal for change in page.changes}:
                 await self._changes.confirm(page, reasons)
             stored, left = stored + len(page.changes) - len(reasons), left + len(reasons)
+            put_off += sum(reason.startswith(retry.NOT_YET) for reason in reasons.values())
             if not (start := page.next):
-                return stored, left
+                return stored, left, put_off
 
     # ---- reports ----
 
@@ -245,10 +270,6 @@ class WriteBehind:
         self._figures |= figures
         if time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
             self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._figures)
-
-
-def _reasons(page: ChangePage, refusals: dict[bytes, Refusal]) -> Refusals:
-    return {each.key: refusals[each.key].reason for each in page.changes if each.key in refusals}
 
 
 @contextlib.contextmanager

@@ -36,6 +36,7 @@ class Mapping(msgspec.Struct, frozen=True):
         sources: empty: the column `value`, or the sections of a device.
         devices: the values are device documents.
         rounds: numbers and times may lose digits.
+        only_updates: rows are neither added nor deleted.
     """
 
     table: str
@@ -45,6 +46,7 @@ class Mapping(msgspec.Struct, frozen=True):
     keeps_prefix: bool = False
     devices: bool = False
     rounds: bool = False
+    only_updates: bool = False
 
     @property
     def label(self) -> str:

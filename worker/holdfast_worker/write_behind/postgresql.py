@@ -3,6 +3,7 @@
 The rows of a statement travel as one JSON parameter, so neither side does any work of the protocol for each
 row. Settings last one transaction, and nothing is prepared, so a pooler such as PgBouncer may be in between.
 """
+# ruff: noqa: S608 - names are quoted
 
 from __future__ import annotations
 
@@ -19,10 +20,13 @@ import sqlalchemy as sql
 from holdfast_worker.write_behind.cells import Column
 from holdfast_worker.write_behind.dialect import Dialect, Refusal, Unusable, Verb
 
+LOCK_MS: Final = 2000
+"""How long a transaction waits for another one."""
 _CONNECTING: Final = {"connect_timeout": "10", "tcp_user_timeout": "20000", "keepalives_idle": "10"}
 _BEGIN: Final = """
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     SET LOCAL application_name = '{application}';
-    SET LOCAL lock_timeout = '5s';
+    SET LOCAL lock_timeout = {lock_ms};
     SET LOCAL statement_timeout = '20s';
     SET LOCAL idle_in_transaction_session_timeout = '15s';
     SET LOCAL DateStyle = ISO;
@@ -109,14 +113,14 @@ class Postgresql(Dialect):
         return self.name.replace("%%", "%")
 
     def begin(self, connection: sql.Connection) -> None:
-        connection.exec_driver_sql(_BEGIN.format(application=self._application))
+        connection.exec_driver_sql(_BEGIN.format(application=self._application, lock_ms=LOCK_MS))
 
     def find(self, connection: sql.Connection) -> bool:
         for name in (self._name_as_value, self._name_as_value.lower()):  # as for a name without quotes
             if found := connection.exec_driver_sql(_FIND, (name,)).first():
                 self.schema, self.table, self._oid, kind, persistence = found
                 if kind not in "rp":
-                    raise Unusable(f"{self.table} is a view, or something else that is no table")
+                    raise Unusable(f"{self.table} is a view or the like: name a table")
                 if persistence != "p":
                     raise Unusable(f"table {self.table} is UNLOGGED, so a crash would empty it")
                 return True
@@ -141,41 +145,64 @@ class Postgresql(Dialect):
         columns = [key, *others]
         self._binary = [at for at, each in enumerate(columns) if each.kind == "bytes" and not each.is_array]
         names = [self.quoted(column.name) for column in columns]
-        cells = [f"CAST(cells ->> {at} AS {column.cast})" for at, column in enumerate(columns)]
-        stored = f"stored.{names[0]}"
+        cells = [f"CAST(given.cells ->> {at} AS {column.cast})" for at, column in enumerate(columns)]
+        table, stored = f"{self.name} AS stored", f"stored.{names[0]}"
+        own_row = f"{stored} = {cells[0]} AND {_spelled(key, stored)} = given.cells ->> 0"
         insert = f"""
-            INSERT INTO {self.name} AS stored ({", ".join(names)}) OVERRIDING SYSTEM VALUE
-            SELECT {", ".join(cells)} FROM {_GIVEN} WHERE {_spelled(key, cells[0])} = cells ->> 0
-            ON CONFLICT ({names[0]})"""  # noqa: S608 - names are quoted
+            INSERT INTO {table} ({", ".join(names)}) OVERRIDING SYSTEM VALUE
+            SELECT {", ".join(cells)} FROM {_GIVEN} WHERE {_spelled(key, cells[0])} = given.cells ->> 0
+            ON CONFLICT ({names[0]})"""
+        as_given = ", ".join(f"{name} = {cell}" for name, cell in zip(names[1:], cells[1:], strict=True))
         self._statements = {
             "add": f"{insert} DO NOTHING",
             "write": f"""
                 {insert} DO UPDATE SET {", ".join(f"{name} = excluded.{name}" for name in names[1:])}
                 WHERE {_spelled(key, stored)} = {_spelled(key, f"excluded.{names[0]}")}""",
-            "remove": f"""
-                DELETE FROM {self.name} AS stored USING {_GIVEN}
-                WHERE {stored} = {cells[0]} AND {_spelled(key, stored)} = given.cells ->> 0""",  # noqa: S608
+            "update": f"UPDATE {table} SET {as_given} FROM {_GIVEN} WHERE {own_row} RETURNING given.place",
+            "remove": f"DELETE FROM {table} USING {_GIVEN} WHERE {own_row}",
         }
         self._spellings = f"""
             SELECT {_spelled(key, cells[0])},
-                (SELECT {_spelled(key, stored)} FROM {self.name} AS stored WHERE {stored} = {cells[0]})
-            FROM {_GIVEN} ORDER BY place"""  # noqa: S608
-        for statement in self._statements.values():
-            connection.exec_driver_sql(f"EXPLAIN {statement}", ("[]",))
+                (SELECT {_spelled(key, stored)} FROM {table} WHERE {stored} = {cells[0]})
+            FROM {_GIVEN} ORDER BY place"""
+        # As JSON, because not every type has an equality.
+        self._holds = f"""
+            SELECT 1 FROM {table}, {_GIVEN} WHERE {own_row}
+            AND to_jsonb(ROW({", ".join(f"stored.{name}" for name in names)}))
+                = to_jsonb(ROW({", ".join(cells)}))"""
+        found = f"SELECT FROM {table} WHERE {own_row}"
+        self._locked = f"""
+            SELECT place - 1 FROM {_GIVEN}
+            WHERE EXISTS ({found}) AND NOT EXISTS ({found} FOR UPDATE SKIP LOCKED)"""
+        plans = {
+            verb: connection.exec_driver_sql(f"EXPLAIN VERBOSE {statement}", ("[]",)).scalars().all()
+            for verb, statement in self._statements.items()
+        }
+        self._has_sequence = any("nextval(" in line for line in plans["add"])
 
     def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Sequence[Any]]) -> int:
-        return connection.exec_driver_sql(self._statements[verb], (self._encoded(rows),)).rowcount
+        updated: set[int] = set()
+        if verb == "write" and self._has_sequence:  # an upsert takes a number even if it only updates
+            updated.update(self._run(connection, self._statements["update"], rows).scalars())
+            rows = [row for place, row in enumerate(rows, 1) if place not in updated]
+        return len(updated) + int(self._run(connection, self._statements[verb], rows).rowcount)
+
+    def holds(self, connection: sql.Connection, cells: Sequence[Any]) -> bool:
+        return self._run(connection, self._holds, [cells]).first() is not None
+
+    def locked(self, connection: sql.Connection, keys: Sequence[Any]) -> list[int]:
+        return list(self._run(connection, self._locked, [[key] for key in keys]).scalars())
 
     def spellings(self, connection: sql.Connection, keys: Sequence[Any]) -> list[tuple[Any, Any]]:
-        found = connection.exec_driver_sql(self._spellings, (self._encoded([[key] for key in keys]),))
+        found = self._run(connection, self._spellings, [[key] for key in keys])
         if 0 in self._binary:
             return [(key, stored and key) for key, (_, stored) in zip(keys, found, strict=True)]
         return [(spelled, stored) for spelled, stored in found]
 
-    def _encoded(self, rows: Sequence[Sequence[Any]]) -> str:
+    def _run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> Any:
         if self._binary:
             rows = [[rf"\x{cell.hex()}" if type(cell) is bytes else cell for cell in row] for row in rows]
-        return msgspec.json.encode(rows).decode()
+        return connection.exec_driver_sql(statement, (msgspec.json.encode(rows).decode(),))
 
     def refusal(self, problem: Any) -> Refusal | None:
         code = problem.sqlstate or ""
@@ -186,13 +213,16 @@ class Postgresql(Dialect):
     def is_late(self, problem: Any) -> bool:
         return bool(problem.sqlstate == "57014")
 
+    def is_lock(self, problem: Any) -> bool:
+        return bool(problem.sqlstate == "55P03")
+
     def cause(self, problem: Any) -> str:
-        if problem.sqlstate == "55P03":
+        if self.is_lock(problem):
             return "another transaction keeps the table or one of its rows locked"
         if not (message := problem.diag.message_primary):
             return super().cause(problem)
         detail = None if problem.sqlstate in _CODES_WITH_THE_ROW else problem.diag.message_detail
-        return f"{message}: {detail}" if detail else str(message)
+        return f"{message}: {detail.removesuffix('.')}" if detail else str(message)
 
     def displace_others(self, connection: sql.Connection) -> None:
         with contextlib.suppress(sql.exc.ProgrammingError), connection.begin_nested():  # it may be forbidden

@@ -1,4 +1,5 @@
 """A table in an SQLite file."""
+# ruff: noqa: S608 - names are quoted
 
 from __future__ import annotations
 
@@ -88,14 +89,19 @@ class Sqlite(Dialect):
             INSERT OR ABORT INTO {self.name} ({", ".join(names)})
             SELECT {", ".join(f"?{at + 1}" for at in range(len(names)))} WHERE {spelled} = ?1
             ON CONFLICT ({names[0]})"""
+        own_row = f"WHERE {names[0]} = ?1 AND {stored} = ?1"
+        others_as_given = [f"{name} = ?{at}" for at, name in enumerate(names[1:], 2)]
         self._statements = {
             "add": f"{insert} DO NOTHING",
             "write": f"""
                 {insert} DO UPDATE SET {", ".join(f"{name} = excluded.{name}" for name in names[1:])}
                 WHERE {stored} = ?1""",
-            "remove": f"DELETE FROM {self.name} WHERE {names[0]} = ?1 AND {stored} = ?1",  # noqa: S608
+            "update": f"UPDATE OR ABORT {self.name} SET {', '.join(others_as_given)} {own_row}",
+            "remove": f"DELETE FROM {self.name} {own_row}",
         }
-        self._spellings = f"SELECT {spelled}, (SELECT {stored} FROM {self.name} WHERE {names[0]} = ?1)"  # noqa: S608
+        same = " AND ".join(f"{name} IS ?{at} COLLATE BINARY" for at, name in enumerate(names, 1))
+        self._holds = f"SELECT 1 FROM {self.name} {own_row} AND {same}"
+        self._spellings = f"SELECT {spelled}, (SELECT {stored} FROM {self.name} WHERE {names[0]} = ?1)"
         connection.exec_driver_sql(f"EXPLAIN {self._statements['write']}", (None,) * len(names)).all()
         connection.exec_driver_sql(f"EXPLAIN {self._statements['remove']}", (None,)).all()
 
@@ -106,6 +112,12 @@ class Sqlite(Dialect):
         driver: Any = connection.connection.driver_connection  # a tenth of the cost of SQLAlchemy's call
         return [driver.execute(self._spellings, (key,)).fetchone() for key in keys]
 
+    def holds(self, connection: sql.Connection, cells: Sequence[Any]) -> bool:
+        return connection.exec_driver_sql(self._holds, tuple(cells)).first() is not None
+
+    def locked(self, _connection: sql.Connection, _keys: Sequence[Any]) -> list[int]:
+        return []
+
     def refusal(self, problem: Any) -> Refusal | None:
         reason = self.cause(problem)
         if isinstance(problem, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
@@ -114,6 +126,15 @@ class Sqlite(Dialect):
 
     def is_late(self, _problem: Any) -> bool:
         return False
+
+    def is_lock(self, _problem: Any) -> bool:
+        return False
+
+    def cause(self, problem: Any) -> str:
+        if str(problem) == "database is locked":
+            advice = "With PRAGMA journal_mode = WAL only writers do that"
+            return f"another program keeps the file {self._path} locked. {advice}"
+        return super().cause(problem)
 
     def displace_others(self, connection: sql.Connection) -> None:
         """Only the end of a process frees its lock on the file."""

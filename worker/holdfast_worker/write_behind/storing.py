@@ -25,10 +25,8 @@ ENDING_S: Final = 6.0
 """How long a call that was interrupted is waited for."""
 PARTS: Final = 8
 """A transaction that fails because of a row is repeated in so many parts."""
-ORDER_PAUSES_S: Final = (0.0, 0.1)
-"""Before further tries of rows that may need another row first, which another job may be storing."""
-FEW_ROWS: Final = 64
-"""More are tried again at once only if the try before has stored a row."""
+ROWS_MAX: Final = 10_000
+"""In a transaction. Fewer for a while after one has taken too long."""
 _TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
@@ -37,30 +35,27 @@ class Storing:
 
     def __init__(self, table: Table, copy: str) -> None:
         self.table, self._copy = table, copy
-        self._rows_max = 10_000
+        self._rows_max = ROWS_MAX
         self._running: asyncio.Future[Any] | None = None
 
-    async def store(self, changes: Sequence[Change], *, is_new: bool = True) -> dict[bytes, Refusal]:
+    async def store(self, changes: Sequence[Change]) -> dict[bytes, Refusal]:
         """Returns the changes that are refused. All others are in the database. No key may come twice."""
         refusals: dict[bytes, Refusal] = {}
         rows = await self.call(partial(self._rows_of, changes, refusals))
         await self._isolate(rows, refusals)
-        for pause_s in ORDER_PAUSES_S if is_new else ORDER_PAUSES_S[:1]:
-            has_stored = any(row.key not in refusals for row in rows)
+        if any(row.key not in refusals for row in rows):  # one of them may be what another row needs
             rows = [row for row in reversed(rows) if row.key in refusals and refusals[row.key].may_be_order]
-            if not rows or (len(rows) > FEW_ROWS and not has_stored):
-                break
-            await asyncio.sleep(pause_s)
             for row in rows:
                 del refusals[row.key]
-            await self._isolate(rows, refusals)
+            if rows:
+                await self._isolate(rows, refusals)
         if fills := [each.key for each in changes if each.key in refusals and self._may_be_fill(each)]:
             for key in await self._with_rows(fills):
                 del refusals[key]
         return refusals
 
     def _may_be_fill(self, change: Change) -> bool:
-        return change.copied and change.ttl_ms > 0 and self._copy == "careful"
+        return change.copied and change.ttl_ms > 0 and self._copy != "overwrite"
 
     async def _with_rows(self, keys: Sequence[bytes]) -> list[bytes]:
         rows = []
@@ -77,6 +72,8 @@ class Storing:
         if len(rows) <= size:
             try:
                 refusals |= await self.call(partial(self.table.store, rows))
+                if len(rows) == size:
+                    self._rows_max = min(size + size // PARTS + 1, ROWS_MAX)
                 return  # noqa: TRY300
             except Rejected as rejected:
                 size = -(-len(rows) // PARTS)
@@ -93,25 +90,29 @@ class Storing:
     def _rows_of(self, changes: Sequence[Change], refusals: dict[bytes, Refusal]) -> list[Row]:
         """Removals come first: they may free a unique value."""
         removals, rows, made = [], [], self.table.rows
-        for change in changes:
+        for change in filter(_is_data, changes):
             key, value = change.key, change.value
             try:
-                if key == SCHEMA_KEY or (change.copied and key.startswith(_TAGS)):
-                    continue
-                if value is None:
+                if value is None and self.table.mapping.only_updates:
+                    refusals[key] = Refusal("the job only updates rows, and deletes none")
+                elif value is None:
                     removals.append(Row(key, "remove", (made.key_cell(key),)))
                 elif value.startswith(RESERVED):
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
                 elif not change.copied or change.refusal or self._copy != "none":
-                    verb: Verb = "add" if self._may_be_fill(change) else "write"
-                    rows.append(Row(key, verb, made.cells(key, value)))
+                    rows.append(Row(key, self._verb_of(change), made.cells(key, value)))
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
             except Exception as problem:  # noqa: BLE001 - no value may hold up the others
                 refusals[key] = Refusal(f"the value cannot be read: {problem}")
         return removals + rows
+
+    def _verb_of(self, change: Change) -> Verb:
+        if self.table.mapping.only_updates:
+            return "find" if self._may_be_fill(change) else "update"
+        return "add" if self._may_be_fill(change) else "write"
 
     async def call(self, function: Callable[[], T]) -> T:
         """Runs a method of the table in a thread."""
@@ -134,3 +135,7 @@ class Storing:
         if not ended.cancelled():  # or its thread may still use the connection
             ended.exception()  # the next claim finds out what it has done
             self.table.close()
+
+
+def _is_data(change: Change) -> bool:
+    return change.key != SCHEMA_KEY and not (change.copied and change.key.startswith(_TAGS))

@@ -15,15 +15,20 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple, get_args
 
 import sqlalchemy as sql
+from holdfast._shared.retry import NOT_YET
 
 from holdfast_worker.write_behind import layout
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Unusable, Verb
+from holdfast_worker.write_behind.dialect import Dialect, Locked, Refusal, Unusable, Verb
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.postgresql import Postgresql
 from holdfast_worker.write_behind.rows import Rows
 from holdfast_worker.write_behind.sqlite import Sqlite
 
 POSITIONS: Final = "holdfast_positions"
+_LOCKED: Final = Refusal(f"{NOT_YET}another transaction keeps the row locked")
+_SKIPPED: Final = Refusal("a trigger, rule or policy of the table has skipped the row")
+_MISSING: Final = Refusal("the key has no row, and the job only updates rows", may_be_order=True)
+_MOVED: Final = "the position row has changed: by another worker, or by a restore"
 
 
 class Position(NamedTuple):
@@ -61,9 +66,10 @@ class Table:
     """See the module docstring. The constructor does not connect. All methods raise Unusable."""
 
     def __init__(self, url: str, mapping: Mapping, prefix: bytes, *, creates: bool) -> None:
-        self._mapping, self._prefix, self._creates = mapping, prefix, creates
+        self.mapping, self._prefix, self._creates = mapping, prefix, creates
         self._dialect = _dialect_of(url, mapping, creates)
         self._connection: sql.Connection | None = None
+        self._suspects: set[bytes] = set()  # keys whose rows may be locked
 
     def open(self) -> Position | None:
         """Connects, and checks the table. Returns its position row."""
@@ -81,7 +87,7 @@ class Table:
         return None if found is None else Position(*found)
 
     def _check(self, connection: sql.Connection) -> None:
-        dialect, mapping = self._dialect, self._mapping
+        dialect, mapping = self._dialect, self.mapping
         if not dialect.find(connection):
             if not self._creates:
                 raise Unusable(f"the database has no table {mapping.label}: create it, or use --create-table")
@@ -109,9 +115,10 @@ class Table:
             if seen is None:
                 connection.execute(sql.insert(positions), owner | {"table_name": self._dialect.table})
             else:
-                update = sql.update(positions).where(self._is_ours, positions.c.term == seen.term)
+                continues = positions.c.term == seen.term, positions.c.position >= seen.position
+                update = sql.update(positions).where(self._is_ours, *continues)
                 if not connection.execute(update, owner).rowcount:
-                    raise Unusable(f"another job has just begun to write table {self._mapping.label}")
+                    raise Unusable(_MOVED)
             query = sql.select(positions.c.position).where(self._is_ours)
             self.position: int = connection.execute(query).scalar_one()
         is_unchanged = positions.c.writer == self._writer, positions.c.position == sql.bindparam("before")
@@ -122,39 +129,65 @@ class Table:
 
         Without rows it proves that this is still the writer, and that the table is as it was.
         """
+        try:
+            skipped = self._store(rows)
+        except Locked:
+            self._suspects.update(row.key for row in rows)
+            skipped = self._store(rows)
+        if self._suspects:
+            self._suspects.difference_update(row.key for row in rows if skipped.get(row.key) is not _LOCKED)
+        return skipped
+
+    def _store(self, rows: Sequence[Row]) -> dict[bytes, Refusal]:
         dialect = self._dialect
         skipped: dict[bytes, Refusal] = {}
         step = {"before": self.position, "position": self.position + bool(rows)}
         with self._naming_the_cause(blames_rows=bool(rows)), self._transaction() as connection:
             if not connection.execute(self._advance, step).rowcount:
-                raise Unusable("the position row has changed: by another worker, or by a restore")
+                raise Unusable(_MOVED)
             if dialect.version(connection) != self._version:
-                raise Unusable(f"table {self._mapping.label} has changed")
+                raise Unusable(f"table {self.mapping.label} has changed")
+            if self._suspects and (suspects := [row for row in rows if row.key in self._suspects]):
+                locked = dialect.locked(connection, [row.cells[0] for row in suspects])
+                skipped = {suspects[at].key: _LOCKED for at in locked}
+                rows = [row for row in rows if row.key not in skipped]
             for verb in get_args(Verb):
-                group = [row for row in rows if row.verb == verb]
-                cells = [row.cells for row in group]
-                if group and (verb == "find" or dialect.apply(connection, verb, cells) != len(group)):
-                    skipped |= self._explain(connection, group)
+                if group := [row for row in rows if row.verb == verb]:
+                    skipped |= self._apply(connection, verb, group)
         dialect.check_commit()
         self.position = step["position"]
         return skipped
 
-    def _explain(self, connection: sql.Connection, rows: Sequence[Row]) -> dict[bytes, Refusal]:
-        """Finds the rows that a statement has skipped, though it should not have."""
-        refusals = {}
-        spellings = self._dialect.spellings(connection, [row.cells[0] for row in rows])
-        for row, (spelled, stored) in zip(rows, spellings, strict=True):
-            key = row.cells[0]
-            if stored is not None and stored != key:
-                reason = f"{self._key_column} takes the key for {stored!r}, which has a row of its own"
-            elif (stored is None) == (row.verb == "remove"):
-                continue
-            elif spelled != key:
-                reason = f"{self._key_column} would store the key as {spelled!r}"
-            else:
-                reason = "a trigger, rule or policy of the table has skipped the row"
-            refusals[row.key] = Refusal(reason)
+    def _apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> dict[bytes, Refusal]:
+        """Returns the rows that the statement has skipped, though it should not have."""
+        dialect = self._dialect
+        changed = 0 if verb == "find" else dialect.apply(connection, verb, [row.cells for row in rows])
+        if changed == len(rows):
+            return {}
+        spellings = dialect.spellings(connection, [row.cells[0] for row in rows])
+        refusals = {
+            row.key: refusal
+            for row, (spelled, stored) in zip(rows, spellings, strict=True)
+            if (refusal := self._explain(row, spelled, stored))
+        }
+        if verb in ("write", "update") and changed + len(refusals) < len(rows):
+            # A trigger has skipped updates. A row may also differ because a trigger has changed its values.
+            for key, _, cells in rows:
+                differs = key not in refusals and not dialect.holds(connection, cells)
+                if differs and not dialect.apply(connection, verb, [cells]):
+                    refusals[key] = _SKIPPED
         return refusals
+
+    def _explain(self, row: Row, spelled: Any, stored: Any) -> Refusal | None:
+        """spelled, stored: see `Dialect.spellings`."""
+        key = row.cells[0]
+        if stored is not None and stored != key:
+            return Refusal(f"{self._key_column} takes the key for {stored!r}, which has a row of its own")
+        if (stored is None) == (row.verb == "remove"):
+            return None
+        if spelled != key:
+            return Refusal(f"{self._key_column} would store the key as {spelled!r}")
+        return _MISSING if row.verb in ("update", "find") else _SKIPPED
 
     def interrupt(self) -> None:
         """Ends the call that another thread is in, if it can."""
@@ -185,8 +218,9 @@ class Table:
             dialect = self._dialect
             if blames_rows and ((refusal := dialect.refusal(problem.orig)) or dialect.is_late(problem.orig)):
                 raise Rejected(refusal) from None
-            what = what or f"cannot write table {self._mapping.label}"
-            raise Unusable(f"{what}: {dialect.cause(problem.orig)}") from None
+            what = what or f"cannot write table {self.mapping.label}"
+            kind = Locked if dialect.is_lock(problem.orig) else Unusable
+            raise kind(f"{what}: {dialect.cause(problem.orig)}") from None
 
 
 def _positions_in(schema: str) -> sql.Table:
