@@ -384,6 +384,7 @@ def test_a_reason_shows_no_column_that_the_job_does_not_write(database):
     ("definition", "more", "message"),
     [
         ("other (key text)", {}, "has no table t: create it, or use --create-table"),
+        ("t (key text)", {"table": "Holdfast_Positions"}, "is where jobs keep their positions"),
         ("t (key text, value text)", {}, "has no primary key"),
         ("t (a text, b text, value text, PRIMARY KEY (a, b))", {}, "several columns"),
         ("t (key text, value text)", {"key": column_of("key")}, "column key of table t has no unique index"),

@@ -88,6 +88,8 @@ class Table:
 
     def _check(self, connection: sql.Connection) -> None:
         dialect, mapping = self._dialect, self.mapping
+        if mapping.table.lower() == POSITIONS:
+            raise Unusable(f"table {mapping.label} is where jobs keep their positions: choose another")
         if not dialect.find(connection):
             if not self._creates:
                 raise Unusable(f"the database has no table {mapping.label}: create it, or use --create-table")
