@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from holdfast.client import Client
 
 POLL_S: Final = 0.5
-POLL_S_PER_JOB: Final = 0.0005
-"""Thousands of ended jobs make the worker slower, not busy."""
+POLL_S_PER_JOB: Final = 0.0001
+"""About five times what a stored job adds to a scan, so thousands of ended ones keep no worker busy."""
 ANNOUNCE_S: Final = 1.0
 """Between the times at which it reads its configuration and its rights, and says that it runs."""
 YIELD_S, YIELD_S_MAX = 0.3, 1.0
