@@ -247,7 +247,8 @@ class State:
     def next_deadline(self) -> int | None:
         """The earliest deadline, at which an expire entry is needed."""
         deadline_ms = self._space.deadlines.earliest() if self.sealed is None else None
-        return None if deadline_ms is None or self._space.policy.mirror.is_copy else deadline_ms
+        mirror = self._space.policy.mirror
+        return None if mirror.role and mirror.is_copy else deadline_ms  # the role saves most shards the call
 
     def expired_count(self, stamp_ms: int) -> int:
         """How many keys are due at a stamp, counted up to the limit of one expire entry."""

@@ -124,11 +124,31 @@ class Buckets:
 
     def set_all(self, records: dict[bytes, bytes]) -> None:
         """As `set` for each. For a queue of changes: see the invariants."""
-        bucket = self._buckets[0]
-        if len(self._buckets) > 1 or bucket.due or marks_of(records):
+        if self.deadlines.count or marks_of(records):
             for key, record in records.items():
                 self.set(key, record)
-            return
+        elif len(self._buckets) == 1:
+            self._update_only_bucket(records)
+        else:
+            self._update_buckets(records)
+
+    def _update_buckets(self, records: dict[bytes, bytes]) -> None:
+        """No key may have a deadline. Most keys of a long queue are overwritten, which saves the call."""
+        buckets, starts = self._buckets, self._starts
+        for key, record in records.items():
+            bucket = buckets[bisect_right(starts, key) - 1]
+            old = bucket.records.get(key)
+            if old is None or bucket.shared:
+                self.set(key, record)
+                continue
+            bucket.records[key] = record
+            if added := len(record) - len(old):
+                bucket.bytes += added
+                self.byte_count += added
+
+    def _update_only_bucket(self, records: dict[bytes, bytes]) -> None:
+        """No key may have a deadline."""
+        (bucket,) = self._buckets
         present = bucket.writable()
         replaced = {key: present[key] for key in present.keys() & records.keys()}
         present.update(records)
