@@ -115,7 +115,7 @@ QUEUE_BUGS = (
         "A confirmation ends the waits for a key that has changed again, whatever their revisions.",
         _RULE,
         "A key is written between a page and its confirmation.",
-        (Edit(_QUEUE, "refusal if page_revision >= revision else", "refusal if page_revision >= 0 else"),),
+        (Edit(_QUEUE, "refusal if page_revision >= revision and", "refusal if page_revision >= 0 and"),),
     ),
     Bug(
         "wait-ends-at-skipping-page",

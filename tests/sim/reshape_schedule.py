@@ -256,7 +256,7 @@ class QueueSchedule(ReshapeSchedule):
 
     def run(self) -> Report:
         """Raises Violation."""
-        with patch.object(namespaces, "_QUEUE_BYTES_MIN", 1):
+        with patch("holdfast._shared.consumers.QUEUE_BYTES_MIN", 1):
             return super().run()
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
