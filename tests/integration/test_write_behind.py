@@ -21,7 +21,7 @@ from holdfast_worker.write_behind import job as write_behind
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
-ERROR, USAGE = 1, 2
+ERROR, USAGE, REFUSED = 1, 2, 3
 # Otherwise each start of a job waits 1.5 s: for the next look, and for other workers to go first.
 EAGER_WORKER = """
 import holdfast_cli, holdfast_worker.worker as worker
@@ -190,6 +190,25 @@ def test_the_job_waits_for_a_table_that_has_changed_and_keeps_what_expires(site)
     assert site.sql("SELECT * FROM moved") == [("k", "v")]
 
 
+def test_a_job_gets_other_columns_and_keeps_its_queue(site):
+    """Deleting it and creating another would lose the removal."""
+    site.sql("CREATE TABLE renamed (key TEXT PRIMARY KEY, value TEXT)")
+    create = "write-behind create renamed -n renamed --table renamed"
+    with site.client("renamed") as client:
+        site.run(create)
+        stored(client, "gone", "v")
+        site.sql("ALTER TABLE renamed RENAME value TO body")
+        client.remove("gone")
+        client.put("k", "v")
+        assert "--replace" in site.run(f"{create} --value body", REFUSED)["error"]
+        assert "prefix" in site.run(f"{create} --value body --replace --prefix k", USAGE)["error"]
+        site.run(f"{create} --value body --replace --queue-size 2MiB")
+        client.changes.wait("gone")
+        client.changes.wait("k")
+        assert client.changes.list()[0].bytes_max == 2 << 20
+    assert site.sql("SELECT key, body FROM renamed") == [("k", "v")]
+
+
 def test_a_database_that_has_lost_transactions_stops_the_job_until_the_cache_is_trusted(site):
     """The new copy replaces rows, and the queue is kept."""
     with site.client("lost") as client:
@@ -248,7 +267,9 @@ def test_a_recovered_cluster_stops_the_job(site):
 
     async def act(run):
         run.job.settings["incarnation"] -= 1
-        with pytest.raises(StoppedError, match=r"was recovered.* resolve recovered/recovered --trust"):
+        with pytest.raises(
+            StoppedError, match=r"restored or recovered.* resolve recovered/recovered --trust"
+        ):
             await write_behind.work(run)
 
     in_this_process(site, "recovered", act)

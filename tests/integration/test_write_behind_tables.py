@@ -136,6 +136,17 @@ def test_bad_rows_are_left_out_with_their_reasons(database):
     assert dict(database("SELECT id, n FROM t")) == expected
 
 
+@sqlite
+def test_a_field_that_is_spelled_otherwise_is_not_taken_for_missing(database):
+    """Its column would silently become NULL in every row. A field that another column gets is no mistake."""
+    database("CREATE TABLE t (key text PRIMARY KEY, first_name text, a text, b text)")
+    worker = database.worker(columns=["first_name,a=id,b=ID"])
+    values = {"camel": {"firstName": "x"}, "null": {"first_name": None, "FirstName": 1}, "other": {"ID": 1}}
+    reasons = database.store(worker, values)
+    assert list(reasons) == ["camel"]
+    assert "--column first_name=firstName" in reasons["camel"]
+
+
 def check_cells(database, cases):
     """cases: type -> {JSON: the text that is stored, or None if it is refused}."""
     names = {kind: f"c{at}" for at, kind in enumerate(cases)}
@@ -162,6 +173,7 @@ def test_postgresql_stores_a_value_unchanged_or_not_at_all(database):
         "float8": {"0.10000000000000001": "0.1", "9007199254740993": None, "1e400": None, "1e300": "1e+300"},
         "varchar(3)": {'"äbc"': "äbc", '"abc  "': None, "12": "12"},
         "char(3)": {'"a"': "a", '"a "': None},
+        "money": {"1.25": "$1.25", "1.255": None},
         "boolean": {"false": "false", '"yes"': None, "2": None},
         "date": {'"2030-01-31"': "2030-01-31", f'"{noon}"': None, '"today"': None, '"01/02/03"': None},
         "timestamp(3)": {f'"{noon}.1200Z"': "2030-01-31 12:00:00.12", f'"{noon}.1234"': None,

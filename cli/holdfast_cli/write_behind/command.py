@@ -82,6 +82,7 @@ def register(root: click.Group) -> None:
 @click.option("--update-only", is_flag=True, help="Neither add nor delete rows: such writes are refused.")
 @click.option("--create-table", is_flag=True, help="If it is missing. Columns are text, or COLUMN:TYPE.")
 @click.option("--copy", is_flag=True, help="Also store the keys that exist.")
+@click.option("--replace", is_flag=True, help="If the job exists, give it these options. Its queue stays.")
 @click.option("--queue-size", type=BYTES, help="In each shard; then writes are refused. Default: 64MiB.")
 @click.option("--no-wait", is_flag=True, help="Do not wait for the check and the copy.")
 @cluster_options

@@ -47,6 +47,7 @@ class Request:
     update_only: bool
     create_table: bool
     copy: bool
+    replace: bool
     queue_size: int | None
     no_wait: bool
 
@@ -68,8 +69,10 @@ async def create(options: Options, request: Request) -> Outcome:
     options.note_cluster()
     async with open_client(options, job.namespace) as client:
         jobs = Jobs(client)
-        if await jobs.get(job.namespace, job.name):
-            advice = f"choose another name, or run `holdfast job delete {job.path}`"
+        if existing := await jobs.get(job.namespace, job.name):
+            if request.replace and existing.job.kind == KIND:
+                return await _replace(client, existing.job, request, destination)
+            advice = "choose another name" + ", or change it with --replace" * (existing.job.kind == KIND)
             raise CommandError(f"job {job.path} already exists: {advice}", EXIT_REFUSED)
         old = await _consumer(client, name)  # of a job that was lost: it may have writes
         copies = request.copy or bool(old and old.copies)
@@ -94,6 +97,39 @@ async def create(options: Options, request: Request) -> Outcome:
                     await client.changes.drop(name, discard=True)
                 raise CommandError(f"{await tracking.problem_of(jobs, entry)}. No job was created")
         return await _outcome(client, entry, waits=not request.no_wait)
+
+
+async def _replace(client: Client, job: Job, request: Request, destination: str) -> Outcome:
+    """The term stays, so the job stops if the table or the database is not the one that it has written."""
+    jobs, settings = Jobs(client), _settings_of(job)
+    if parse_bytes(request.prefix) != (prefix := settings.prefix_bytes):
+        raise click.UsageError(f"job {job.path} has the prefix {bytes_text(prefix)!r}, which cannot change")
+    if request.copy:
+        note(f"nothing is copied; for that, run `holdfast write-behind resolve {job.path} --trust cache`")
+    if request.queue_size and (old := await _consumer(client, job.consumer)):
+        await client.changes.create(
+            old.name, prefix=prefix, stores=True, copies=old.copies, bytes_max=request.queue_size
+        )
+    settings = msgspec.structs.replace(
+        settings, mapping=_mapping_of(request), creates_table=request.create_table,
+        queue_bytes=request.queue_size or settings.queue_bytes,
+    )  # fmt: skip
+    entry = await jobs.change(job, settings=_plain(settings), destination=destination)
+    return await _outcome(client, entry if request.no_wait else await _restarted(jobs, job), waits=False)
+
+
+async def _restarted(jobs: Jobs, job: Job) -> Entry:
+    if (entry := await tracking.settled(jobs, job)).phase in {"retrying", "stopped"}:
+        problem = await tracking.problem_of(jobs, entry)
+        raise CommandError(f"the change is saved, but job {job.path} is {entry.phase}: {problem}")
+    return entry
+
+
+def _settings_of(job: Job) -> Settings:
+    try:
+        return msgspec.convert(job.settings, Settings)
+    except msgspec.ValidationError as flaw:
+        raise CommandError(f"job {job.path}: its settings are invalid: {flaw}. Delete it") from None
 
 
 async def _consumer(client: Client, name: str) -> Consumer | None:
@@ -124,10 +160,7 @@ def _mapping_of(request: Request) -> mapping.Mapping:
 async def resolve(options: Options, name: str, trust: str, confirm: str | None, *, waits: bool) -> Outcome:
     """Raises click.ClickException, HoldfastError."""
     job = await find(options, name)
-    try:
-        settings = msgspec.convert(job.settings, Settings)
-    except msgspec.ValidationError as flaw:
-        raise CommandError(f"job {job.path}: its settings are invalid: {flaw}. Delete it") from None
+    settings = _settings_of(job)
     prefix = settings.prefix_bytes
     async with open_client(options, job.namespace) as client:
         jobs, changes = Jobs(client), client.changes
@@ -153,10 +186,7 @@ async def resolve(options: Options, name: str, trust: str, confirm: str | None, 
             copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,
         )  # fmt: skip
         entry = await jobs.change(job, settings=_plain(settings), paused=False)
-        if waits and (entry := await tracking.settled(jobs, job)).phase in {"retrying", "stopped"}:
-            problem = await tracking.problem_of(jobs, entry)
-            raise CommandError(f"the decision is saved, but job {job.path} is {entry.phase}: {problem}")
-        return await _outcome(client, entry, waits=waits)
+        return await _outcome(client, await _restarted(jobs, job) if waits else entry, waits=waits)
 
 
 def _confirm_deletion(job: Job, settings: Settings, consumer: Consumer | None, confirm: str | None) -> None:

@@ -48,7 +48,7 @@ RETRY_SHARE: Final = 0.1
 
 _GAPS: Final = {
     Reason.UNKNOWN_CONSUMER: "its queue is gone, as after a restore, so keys and rows may differ",
-    Reason.BAD_TOKEN: "the cluster was recovered, so rows may be newer than their keys",
+    Reason.BAD_TOKEN: "the cluster was restored or recovered, so rows may be newer than their keys",
 }
 
 

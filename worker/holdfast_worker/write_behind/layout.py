@@ -35,7 +35,7 @@ def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[Column, list[tup
         if column.is_required and column not in filled and not mapping.only_updates:
             raise Unusable(
                 f"column {column.name} of table {mapping.label} is NOT NULL, and the job has nothing for it:"
-                " give it a default in the database, or create the job with --column for it, or --update-only"
+                " give it a default in the database, or give the job --column for it, or --update-only"
             )
     if key.is_array or key.kind in ("json", "boolean", "float"):
         raise Unusable(f"column {key.name} of table {mapping.label} is {key.type}, which cannot hold keys")

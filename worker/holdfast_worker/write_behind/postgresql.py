@@ -137,6 +137,7 @@ class Postgresql(Dialect):
             kind, size = _KINDS.get(base, ("other", None))
             if modifier >= 0 and kind != "other":
                 size = _size_of(kind, modifier)
+            base = "numeric" if base == "money" else base  # in some locales, money reads "1.25" as 125
             cast = f"{self.quoted(schema)}.{self.quoted(base)}{'[]' * is_array}"
             columns.append(Column(name, shown, kind, size, cast, is_array, is_required, is_primary))
         return columns

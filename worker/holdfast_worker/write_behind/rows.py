@@ -63,12 +63,22 @@ class Rows:
             if not path:
                 cells.append(self._whole(value or (json_text(root).encode() if root else b""), column))
                 continue
+            if path[0] not in root:
+                self._check_is_absent(root, path, column)
             field = root.get(path[0]) if len(path) == 1 else _field(root, path)
             try:
                 cells.append(None if field is None else convert(field, column, self._rounds))
             except Misfit as why:
                 raise _misfit(column, f"{_shown(field)} {why}") from None
         return cells
+
+    def _check_is_absent(self, root: dict[str, Any], path: tuple[str, ...], column: Column) -> None:
+        """`createdAt` for `created_at` is a mistake, which would silently empty the column."""
+        wanted = _letters(path[0])
+        for name in root:
+            if _letters(name) == wanted and name not in self._fields:
+                advice = f"--column {column.name}={'.'.join((name, *path[1:]))}"
+                raise _misfit(column, f"the value has no field {path[0]}, but {name}: give the job {advice}")
 
     def _whole(self, value: bytes, column: Column) -> Any:
         kind = "array" if column.is_array else column.kind
@@ -98,6 +108,10 @@ class Rows:
             texts["delta"] = patches.dumps(found.delta())
         root = {section: _parsed(text.encode()) for section, text in texts.items()}
         return {"name": name, "created": _iso(found.record.created_ms), "heard": _iso(found.heard_ms)} | root
+
+
+def _letters(name: str) -> str:
+    return name.lower().replace("_", "").replace("-", "")
 
 
 def _decoded(data: bytes) -> str:
