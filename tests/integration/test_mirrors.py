@@ -14,7 +14,9 @@ import holdfast
 import pytest
 from click.testing import CliRunner
 from holdfast import Level, Reason
+from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol import wire
+from holdfast.patterns import BlockingCached
 from holdfast.v1 import cache_pb2, changes_pb2, placement_pb2
 from holdfast.v1 import mirrors_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import WatchStub
@@ -317,3 +319,43 @@ def test_a_page_with_more_changes_than_an_entry_takes_is_applied(pair_of):
     pair.source.put_many({f"k{number}": b"v" for number in range(1500)})
     assert len(pair.round().changes) == 1500
     assert content(pair.mirror) == content(pair.source)
+
+
+def test_a_source_with_a_successor_is_no_measure_of_age_and_reopens_with_higher_fences(pair_of):
+    """Another of its mirrors may take the writes, and may have given out locks."""
+    pair = pair_of("second")
+    pair.follow()
+    pair.round()
+    before_ms = pair.call("Status").clock_ms
+    pair.call("SetSuccessor", namespace="second-eu", peer="another mirror")
+    page = pair.round()
+    status = pair.call("Status")
+    assert status.ranges[0].complete_ms == page.complete_ms
+    assert status.clock_ms - status.ranges[0].age_ms <= before_ms
+
+    pair.call("Promote")
+    fence = pair.mirror.put("lock", "").revision
+    with pair.source.watch(prefix="lock") as watch:
+        pair.call("SetSuccessor", namespace="second-eu")
+        assert pair.source.put("lock", "").revision > fence
+        assert watch.next(timeout_s=30).revision > fence
+
+
+def test_a_cache_loads_what_a_mirror_or_an_old_primary_cannot_give(pair_of, caplog):
+    """It waits for no load in the other region, and serves nothing that a successor may have invalidated."""
+    pair = pair_of("cached")
+    cache = partial(BlockingCached, prefix="c/", ttl=600, cache_timeout=2, load_timeout=10)
+    cache(pair.source, load=lambda _: "old").get("hit")
+    pair.source.put("c/claimed", LOADING, ttl_ms=6000)
+    pair.follow()
+    taken = pair.take()
+    taken["asked_ms"] -= 5000
+    pair.call("Apply", **taken)
+    assert cache(pair.mirror, load=lambda _: "new").get_many(["hit", "claimed"]) == ["old", "new"]
+
+    bounded = cache(pair.mirror, load=lambda _: "new", bound_ms=1000, cache_timeout=0.2)
+    assert bounded.get("hit") == "new"
+    pair.call("SetSuccessor", namespace="cached-eu", peer="us")
+    old = cache(pair.source, load=lambda _: "new")
+    assert [old.get("hit"), *old.get_many(["hit", "other"]), bounded.get("hit")] == ["new"] * 4
+    assert "in use again" not in caplog.text

@@ -25,6 +25,7 @@ from holdfast._shared.network.channels import Channels
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid, octets, whole, wrong_type
 from holdfast._shared.protocol.arguments import key_range
+from holdfast._shared.retry import MIRROR
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Event, Level, NearCache, Served, WatchPoint
@@ -194,7 +195,7 @@ class NearSession(Session):
             elif behind_ms is None or (behind_ms and behind_ms + age_ms > bound_ms):
                 behind = "any time" if behind_ms is None else f"{behind_ms + age_ms} ms"
                 message = f"this cluster may be {behind} behind the key's primary; the bound is {bound_ms} ms"
-                answer.set_exception(error(Reason.LAGGING, message))
+                answer.set_exception(error(Reason.LAGGING, message, field=MIRROR))
             else:
                 served = found.served._replace(level=Level.BOUNDED, age_ms=behind_ms + age_ms)
                 answer.set_result((found._replace(served=served), served))

@@ -66,6 +66,8 @@ class Policy:
     busy_spread: float = 0.5
 
 
+MIRROR = "mirror"
+"""The field of a LAGGING that no other replica would cure: the cluster is behind another one."""
 UNSTORED: Final = "cached"
 """The `field` of a refusal for `is_unstored`."""
 NOT_YET: Final = "not yet: "

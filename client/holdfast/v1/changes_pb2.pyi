@@ -105,6 +105,7 @@ class ChangesTakeResponse(_message.Message):
     CONFIRMED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     MIDDLE_FIELD_NUMBER: _builtins.int
+    IS_FENCED_FIELD_NUMBER: _builtins.int
     is_copy: _builtins.bool
     receipt: _builtins.bytes
     """To be confirmed, also if there are no changes. Absent: there is nothing to confirm."""
@@ -125,6 +126,10 @@ class ChangesTakeResponse(_message.Message):
     middle: _builtins.bytes
     """In a copy: a place that about halves the keys that this shard has left before `until`. Take both parts at the same
     time to copy faster. Empty: few are left.
+    """
+    is_fenced: _builtins.bool
+    """The namespace refuses writes because a mirror may have taken over. So the page may lack any number of changes that
+    were made there.
     """
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.Change]:
@@ -150,10 +155,11 @@ class ChangesTakeResponse(_message.Message):
         confirmed: _builtins.int = ...,
         revision: _builtins.int = ...,
         middle: _builtins.bytes = ...,
+        is_fenced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "is_fenced", b"is_fenced", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -85,7 +85,7 @@ class MirrorsApplyRequest(_message.Message):
     asked_ms: _builtins.int
     """A time by this cluster's clock that was not after the start of the Take: `clock_ms` of an earlier answer, plus at
     most the time from its arrival to the Take. The age of reads counts from it. So it holds however late the page
-    comes, and whatever the source's clock shows. Required.
+    comes, and whatever the source's clock shows. Required. A page that `is_fenced` does not lower the age.
     """
     dry_run: _builtins.bool
     """Change nothing, and list what would be replaced. Save that list, then apply the page."""
@@ -238,7 +238,9 @@ class MirrorsSetSuccessorRequest(_message.Message):
     namespace: _builtins.str
     """Absent: "default"."""
     peer: _builtins.str
-    """As Mirror.peer. Empty: there is no successor, and the namespace accepts writes again."""
+    """As Mirror.peer. Empty: there is no successor, and the namespace accepts writes again. If it was SUPERSEDED, its
+    revisions go on as after a promotion.
+    """
     silence_ms: _builtins.int
     """Refuse writes only while no Renew has come for so long, 1000..3 600 000. This does not reopen a namespace that is
     SUPERSEDED. 0: refuse them from now on.

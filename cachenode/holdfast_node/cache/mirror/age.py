@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from holdfast._shared.retry import MIRROR
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Level
@@ -22,12 +23,16 @@ def served_as(space: Keyspace, span: KeyRange, now_ms: int, level: Level, bound_
         if not space.refuses_writes_at(now_ms):
             return None
         message = f"the namespace may lack any number of changes: read from its successor, {mirror.peer}"
-        return error(Reason.LAGGING, message) if bound_ms else (Level.ANY, None)
+        return _lagging(message) if bound_ms else (Level.ANY, None)
     progress, what = space.mirrored.least(span), f"the namespace is a mirror of {mirror.peer}"
     if progress is None:
         advice = "read there, or see `holdfast mirror status`"
-        return error(Reason.LAGGING, f"{what}, and the copy of these keys is not complete: {advice}")
+        return _lagging(f"{what}, and the copy of these keys is not complete: {advice}")
     age_ms = min(max(1, now_ms - progress.asked_ms), AGE_MS_MAX)
     if 0 < bound_ms < age_ms:
-        return error(Reason.LAGGING, f"{what}, and up to {age_ms} ms behind; the bound is {bound_ms} ms")
+        return _lagging(f"{what}, and up to {age_ms} ms behind; the bound is {bound_ms} ms")
     return max(level, Level.BOUNDED), age_ms
+
+
+def _lagging(message: str) -> HoldfastError:
+    return error(Reason.LAGGING, message, field=MIRROR)

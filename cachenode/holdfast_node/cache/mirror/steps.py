@@ -39,7 +39,6 @@ _DISAGREES: Final = OpResult(
 _NEEDED_ROLE: Final[dict[int, int]] = {
     pb.MirrorStep.ACTION_APPLY: Role.FOLLOWING,
     pb.MirrorStep.ACTION_COMPARE: Role.FOLLOWING,
-    pb.MirrorStep.ACTION_RENUMBER: Role.PROMOTING,
     pb.MirrorStep.ACTION_RENEW: Role.LEASED,
 }
 _KEY: Final = attrgetter("key")
@@ -86,7 +85,8 @@ def _held(space: Keyspace, span: KeyRange) -> tuple[list[tuple[bytes, bytes]], b
 
 def _renumber(space: Keyspace, span: KeyRange, revision: int) -> bytes:
     """Makes no events: the history starts again when the promotion ends."""
-    held, following = _held(space, span)
+    # A source that is reopened keeps the revisions of its keys: its queues and watches go on.
+    held, following = _held(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
     for key, record in held:
         recency, before, deadline_ms = HEADER.unpack_from(record)
         if before < revision:

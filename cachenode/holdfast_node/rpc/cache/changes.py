@@ -92,9 +92,11 @@ class ChangesService:
     ) -> pb.ChangesTakeResponse:
         """Skips the pages that have nothing to confirm, until `answer_at`."""
         namespace, incarnation, times = request.namespace, self._context.incarnation, []
+        is_any_fenced = False
         async with aclosing(self._queues.pages(namespace, take, call)) as pages:
-            async for page, complete_ms in pages:
+            async for page, complete_ms, is_fenced in pages:
                 times.append(complete_ms)
+                is_any_fenced |= is_fenced
                 if page.changes or page.is_copy or self._context.now() >= answer_at:
                     break
         if request.text and (count := add_text_to_changes(page.changes)) < len(page.changes):
@@ -104,6 +106,7 @@ class ChangesService:
             next=b"" if page.places.end == take.places.end else page.places.end,
             incarnation=incarnation,
             complete_ms=min(times),
+            is_fenced=is_any_fenced,
             consumer_id=take.consumer,
         )
         response.MergeFromString(page.SerializeToString())  # a copy would make an object for each change

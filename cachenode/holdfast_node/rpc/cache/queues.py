@@ -7,11 +7,11 @@ import math
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
-from holdfast.types import Outcome
+from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.placement_pb2 import SetNamespaceRequest
 
@@ -31,6 +31,14 @@ PARALLEL_MAX: Final = 16
 """Shards that are asked together, after as many were empty."""
 OPERATION_REFUSALS_MAX: Final = 500
 """So many of the longest keys and reasons fit one operation."""
+
+
+class Taken(NamedTuple):
+    """A shard's page. The other fields are as in ChangesTakeResponse."""
+
+    page: pb.ChangePage
+    complete_ms: int
+    is_fenced: bool
 
 
 class Queues:
@@ -73,10 +81,8 @@ class Queues:
 
     # ---- pages ----
 
-    async def pages(
-        self, namespace: str, take: pb.Take, call: Call
-    ) -> AsyncGenerator[tuple[pb.ChangePage, int]]:
-        """The pages of the Take's places, without a gap. With each, the time at which it was complete."""
+    async def pages(self, namespace: str, take: pb.Take, call: Call) -> AsyncGenerator[Taken]:
+        """The pages of the Take's places, without a gap."""
         rest, width = KeyRange(take.places.start, take.places.end), 1
         while True:
             entries = self._context.routing.map.overlapping(namespace, rest)[:width]
@@ -86,23 +92,21 @@ class Queues:
                 for part, task in zip(parts, tasks, strict=True):
                     if part.start != rest.start:  # the page before has ended within its shard
                         break
-                    page, complete_ms = await task
-                    yield page, complete_ms
-                    if page.places.end == rest.end:
+                    yield (taken := await task)
+                    if taken.page.places.end == rest.end:
                         return
-                    rest = KeyRange(page.places.end, rest.end)
+                    rest = KeyRange(taken.page.places.end, rest.end)
             finally:
                 abandon(tasks)
             width = min(2 * width, PARALLEL_MAX)
 
-    async def _page(
-        self, namespace: str, take: pb.Take, span: KeyRange, call: Call
-    ) -> tuple[pb.ChangePage, int]:
+    async def _page(self, namespace: str, take: pb.Take, span: KeyRange, call: Call) -> Taken:
         operation, began = pb.Operation(take=take), self._context.now()
         operation.take.places.start, operation.take.places.end = span
         answers, result = await self._ask(namespace, operation, take.consumer, call)
         # A linearizable read has what was acknowledged before it began, and the stamp is of its end.
-        return result.changes, max(0, answers.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
+        complete_ms = max(0, answers.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
+        return Taken(result.changes, complete_ms, is_fenced=answers.level == Level.ANY)
 
     async def confirm(
         self, namespace: str, page: pb.Confirm, refusals: Mapping[bytes, Any], call: Call
@@ -167,7 +171,7 @@ class Queues:
         for is_refused in (False, True):
             take = pb.Take(consumer=consumer.id, limit=1, refused=is_refused)
             async with aclosing(self.pages(namespace, take, call)) as pages:
-                async for page, _ in pages:
+                async for page, *_ in pages:
                     if page.changes:
                         kind, key = "refused" if is_refused else "unconfirmed", page.changes[0].key[:80]
                         message = (

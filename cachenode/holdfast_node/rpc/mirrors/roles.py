@@ -177,16 +177,22 @@ class RoleCalls:
                 raise error(Reason.CONDITION_FAILED, message, field="incomplete")
             space = await self._set(leading, space, space.mirror._replace(role=Role.PROMOTING))
         if space.mirror.role == Role.PROMOTING:
-            highest = max(result.revision for result in await self._survey(leading, space))
+            results = await self._survey(leading, space)
             opens_at = self._context.now() + request.wait_ms / 1000
-            step = cache_pb2.MirrorStep(
-                action=cache_pb2.MirrorStep.ACTION_RENUMBER,
-                revision=max(1000 * self._context.wall_ms(), highest + UNSEEN_REVISIONS),
-            )
-            await self._steps(leading, space).everywhere(step)
+            await self._renumber(leading, space, results)
             await asyncio.sleep(opens_at - self._context.now())
             await self._set(leading, space, space.mirror._replace(role=Role.PROMOTED))
         return await self._status(leading, request)
+
+    async def _renumber(
+        self, leading: Leading, space: Namespace, survey: list[cache_pb2.MirrorStepResult]
+    ) -> None:
+        highest = max(result.revision for result in survey)
+        step = cache_pb2.MirrorStep(
+            action=cache_pb2.MirrorStep.ACTION_RENUMBER,
+            revision=max(1000 * self._context.wall_ms(), highest + UNSEEN_REVISIONS),
+        )
+        await self._steps(leading, space).everywhere(step)
 
     async def _set_successor(
         self, leading: Leading, request: pb.MirrorsSetSuccessorRequest
@@ -201,6 +207,8 @@ class RoleCalls:
             role = Role.LEASED if silence_ms else Role.SUPERSEDED
             await self._set(leading, space, Mirror(role, _checked_peer(request.peer), silence_ms=silence_ms))
         else:
+            if space.mirror.role == Role.SUPERSEDED:  # the successor may have given out locks
+                await self._renumber(leading, space, await self._survey(leading, space))
             await self._set(leading, space, NO_MIRROR)
         return await self._status(leading, request)
 

@@ -26,6 +26,7 @@ from holdfast_node.rpc.placement.leader import LeaderCalls
 
 NEWS_S: Final = 1.0
 """How long this node may take to learn of a change of role."""
+LONG_AGO_MS: Final = 1
 Step = cache_pb2.MirrorStep
 
 
@@ -52,7 +53,8 @@ class MirrorsService:
             raise messages.invalid("from", "must be before the end of the page's places")
         steps = await self._steps(request, call, Role.FOLLOWING, (page.incarnation, page.consumer_id))
         self._check_places(request)
-        times: dict[str, Any] = {"complete_ms": page.complete_ms, "asked_ms": request.asked_ms}
+        asked_ms = LONG_AGO_MS if page.is_fenced else request.asked_ms  # another mirror may take the writes
+        times: dict[str, Any] = {"complete_ms": page.complete_ms, "asked_ms": asked_ms}
         step = Step(action=Step.ACTION_APPLY, is_copy=page.is_copy, revision=page.revision, **times)
         if request.dry_run:
             step.action = Step.ACTION_COMPARE

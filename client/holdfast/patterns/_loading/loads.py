@@ -229,7 +229,9 @@ class Loads:
 
         async def poll() -> Shared | None:
             for pause in pauses(self._settings.wait_s):
-                if not markers.is_claim(await Caller(self._cluster).read(key, None, self._settings.limit_s)):
+                seen = await Caller(self._cluster).read(key, None, self._settings.limit_s)
+                # In a mirror the claim is another region's, and stays for as long as that is cut off.
+                if seen is None or not markers.is_claim(seen) or seen.served.level > Level.LINEARIZABLE:
                     break
                 await asyncio.sleep(pause)
             return None

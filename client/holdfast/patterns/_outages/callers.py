@@ -25,7 +25,7 @@ from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
-from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.cluster import Cluster, if_current
 from holdfast.patterns._outages.shards import log
 from holdfast.types import Reading
 
@@ -74,7 +74,7 @@ class Caller:
             return None
         began_ms = elapsed_ms()
         try:
-            return await self._get(key, cluster.first_try_s(limit_s), how)
+            return if_current(await self._get(key, cluster.first_try_s(limit_s), how))
         except HoldfastError as problem:
             return await self.run(cluster.read_again(key, how, began_ms, limit_s, problem))
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
-from holdfast._shared.retry import is_of_limit
+from holdfast._shared.retry import MIRROR, is_of_limit
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
@@ -21,6 +21,11 @@ WARN_EVERY_MS: Final = 60_000
 
 def _names_limit(problem: HoldfastError) -> bool:
     return problem.reason is Reason.OUT_OF_SPACE or is_of_limit(problem)
+
+
+def if_current(reading: Reading | None) -> Reading | None:
+    """None for a reading of unknown age. It is from an old primary, which no invalidation reaches."""
+    return None if reading is None or reading.served.level is Level.ANY else reading
 
 
 class Cluster:
@@ -84,7 +89,7 @@ class Cluster:
             failed = {key: each for key, each in found.items() if isinstance(each, HoldfastError)}
             again = [self.read_again(key, how, began_ms, limit_s, each) for key, each in failed.items()]
             found.update(zip(failed, await asyncio.gather(*again), strict=True))
-        return [found[key] for key in keys]
+        return [if_current(found[key]) for key in keys]
 
     async def read_again(
         self, key: bytes, how: dict[str, Any], began_ms: float, limit_s: float, problem: HoldfastError
@@ -94,13 +99,16 @@ class Cluster:
             raise problem
         shards, first_try_s = self.shards, self.first_try_s(limit_s)
         spent_s, silent_s = (elapsed_ms() - began_ms) / 1000, shards.silent_s(key)
+        if problem.field == MIRROR:  # the shard answers, but is too far behind its primary
+            shards.lost(key, problem, how)
+            return None
         was_slow = spent_s >= first_try_s or problem.reason is Reason.BUSY
         if (was_slow or silent_s < shards.limit_s(limit_s)) and not shards.is_down(key):
             task = shards.start(self.client.get(key, **how))
             if not await shards.wait(key, task, limit_s, silent_s=min(spent_s, silent_s, first_try_s)):
                 return None
             try:
-                return task.result()
+                return if_current(task.result())
             except HoldfastError as second:
                 if not is_outage(second):
                     raise

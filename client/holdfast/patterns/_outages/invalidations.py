@@ -15,7 +15,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, Final, NamedTuple
 
 from holdfast.client import Client
-from holdfast.errors import ClientUnusableError, HoldfastError
+from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.patterns._errors import InvalidationError
 from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Shards, is_outage, log
 
@@ -230,12 +230,13 @@ class Invalidations:
             except ClientUnusableError:
                 raise
             except HoldfastError as problem:
-                if not (is_outage(problem) or has_warned):
+                is_brief = is_outage(problem) and problem.reason is not Reason.READ_ONLY
+                if not (is_brief or has_warned):
                     log.warning("an invalidation is refused (%s); it is repeated until it succeeds", problem)
                     has_warned = True
                 # One key finds out when the shard is back. They take turns: one may be refused for good.
                 first, most = next(iter(queue)), 1
                 queue[first] = queue.pop(first)
-                await asyncio.sleep(PAUSE_S if is_outage(problem) else PROBE_S)
+                await asyncio.sleep(PAUSE_S if is_brief else PROBE_S)
             else:
                 most = AT_ONCE

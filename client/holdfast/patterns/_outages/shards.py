@@ -186,8 +186,8 @@ class Shards:
 
     # ---- the beginning and the end of an outage ----
 
-    def lost(self, key: bytes, why: object) -> None:
-        """The key's shard has not answered."""
+    def lost(self, key: bytes, why: object, how: dict[str, Any] | None = None) -> None:
+        """The key's shard has not answered. how: the read that ends the outage. Default: linearizable."""
         group, now_ms = self.group_of(key), elapsed_ms()
         self._answering.discard(group)
         if group in self.down:
@@ -196,15 +196,15 @@ class Shards:
             log.warning("the cache does not answer for %r (%s); it is bypassed until it does", key, why)
         self._recent = 1 + self._recent * (now_ms < self._recent_until_ms)
         self._recent_until_ms = now_ms + RECENT_MS
-        probe = self.start_chore(self._probe(key, group, now_ms))
+        probe = self.start_chore(self._probe(key, group, now_ms, how or {"level": Level.LINEARIZABLE}))
         probe.add_done_callback(lambda _: self._ended(group))
         self.down[group] = _Outage(now_ms, probe)
 
-    async def _probe(self, key: bytes, group: int, since_ms: float) -> None:
+    async def _probe(self, key: bytes, group: int, since_ms: float, how: dict[str, Any]) -> None:
         while group not in self._answering:
             try:
                 async with self._probes:
-                    await self._client.get(key, level=Level.LINEARIZABLE, timeout_s=PROBE_S)
+                    await self._client.get(key, timeout_s=PROBE_S, **how)
             except HoldfastError as problem:
                 if not is_outage(problem):
                     raise  # the next caller gets it too
