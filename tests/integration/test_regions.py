@@ -5,6 +5,7 @@ The tests of the namespace `shop` build on each other.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 import signal
@@ -14,17 +15,19 @@ from contextlib import ExitStack, contextmanager
 from itertools import count, product
 from pathlib import Path
 
+import holdfast
 import pytest
 from click.testing import CliRunner
 from holdfast.errors import HoldfastError, Reason
 from holdfast_cli.app import root
+from holdfast_worker.mirror.side import Role, Side
 
 from tests.certificates import variables
 from tests.integration.command_line import Holdfast, end
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
 
-EMPTY = ("lost", "leased", "empty")
+EMPTY = ("lost", "leased", "empty", "halfway", "second")
 REFUSED = 3
 
 
@@ -255,10 +258,62 @@ def test_a_source_can_fence_itself_until_its_mirror_is_deleted(regions):
         lambda: "leased" in [row["namespace"] for row in eu("mirror status")], "the source has the lease"
     )
     eventually(lambda: not eu.is_read_only("leased"), "it is renewed")
+    eu("mirror promote leased --force")
+    eventually(lambda: eu("namespace show leased").get("mirror"), "a mirror that lives sets the lease again")
     us("job pause leased/mirror")
     eventually(lambda: eu.is_read_only("leased"), "the source fences itself")
     assert us("mirror delete leased")[0]["queue_dropped"]
     assert not eu.is_read_only("leased")
+
+
+def begin(region, namespace, method, role, **fields):
+    """Calls the nodes directly, and leaves as soon as the namespace has this role."""
+
+    async def work():
+        cluster = region.cluster
+        how = {"namespace": namespace, "tls": cluster.tls, "api_token": cluster.token, "timeout_s": 30}
+        async with holdfast.connect(cluster.endpoints, **how) as client:
+            calling = asyncio.create_task(Side(client).mirrors(method, timeout_s=500, **fields))
+            while (await Side(client).describe()).mirror.role != role:
+                assert not (calling.done() and calling.exception())
+            calling.cancel()
+
+    asyncio.run(work())
+
+
+def test_a_promotion_that_was_given_up_is_not_finished_by_mistake(regions, tmp_path):
+    """The source has taken writes since. The mirror can follow it again."""
+    eu, us = regions
+    us.start_worker(eu)
+    us("mirror create halfway --from eu")
+    us("job pause halfway/mirror")
+    begin(us, "halfway", "Promote", Role.ROLE_PROMOTING, wait_ms=200_000)
+    eu("put k later -n halfway")
+    for option in ("", "--planned"):
+        assert "--overwrite" in us.refuses(f"mirror promote halfway {option}")
+    us(f"mirror create halfway --from eu --overwrite --save {tmp_path}")
+    assert us.content("halfway") == {b"k": b"later"}
+
+
+def test_the_later_of_two_promoted_sides_is_not_reversed(regions, tmp_path):
+    """After the second loss of a region, both have the role of a promoted mirror."""
+    eu, us = regions
+    us("mirror promote halfway --planned")
+    eu.start_worker(us)
+    eu(f"mirror reverse halfway --from us --save {tmp_path}")
+    eu("job pause halfway/mirror")
+    begin(eu, "halfway", "Promote", Role.ROLE_PROMOTED)
+    assert "against us" in eu.refuses(f"mirror reverse halfway --from us --save {tmp_path}")
+
+
+def test_a_second_mirror_says_that_another_has_taken_over(regions):
+    """Deleting it frees its queue, which would keep the old primary from becoming a mirror."""
+    eu, us = regions
+    us.start_worker(eu)
+    us("mirror create second --from eu")
+    begin(eu, "second", "SetSuccessor", Role.ROLE_SUPERSEDED, peer="ap")
+    eventually(lambda: "successor ap" in (us.status("second")["problem"] or ""), "the job tells")
+    assert us("mirror delete second")[0]["queue_dropped"]
 
 
 def test_a_source_that_returns_empty_stops_the_job_and_the_mirror_keeps_its_keys(regions, tmp_path):

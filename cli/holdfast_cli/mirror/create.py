@@ -192,8 +192,12 @@ def _own_problem(pair: _Pair, asked: Asked) -> str:
             f"namespace {name} here differs from the source's in {', '.join(differing)}, which cannot change:"
             f" run `holdfast namespace delete {name}`, and this command creates it"
         )
-    if ours.mirror.role == Role.ROLE_PROMOTING:
-        return f"the promotion of {name} here is not complete: repeat `holdfast mirror promote {name}`"
+    known = {(pair.source.incarnation, each.id) for each in pair.theirs.consumers}
+    is_successor = (
+        ours.mirror.role == Role.ROLE_PROMOTED and (ours.mirror.incarnation, ours.mirror.consumer_id) in known
+    )
+    if asked.reverses and is_successor:
+        return f"{name} here has taken over from {asked.source}: run `mirror reverse` against {asked.source}"
     if pair.old_consumer and not asked.overwrite:
         return f"{name} here is the old primary of {asked.source}: use `holdfast mirror reverse`"
     if others := [each.name for each in ours.consumers if each != pair.old_consumer]:
@@ -250,7 +254,7 @@ async def _create_namespace(pair: _Pair) -> None:
 async def _give_way(pair: _Pair, ours: Namespace, folder: Path) -> dict[str, Any]:
     """Stops the writes here, and saves what the copy will replace."""
     here, name = pair.here, pair.here.namespace
-    if ours.mirror.role != Role.ROLE_FOLLOWING:
+    if ours.mirror.role not in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
         await here.mirrors("SetSuccessor", peer=pair.source.peer, timeout_s=STEP_S)
     elif lag_s(await here.status()) is None:
         note(f"{name}: no value is saved, because an incomplete copy cannot be read")
@@ -343,10 +347,11 @@ async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, forc
         found = await source.describe()
         await clusters.jobs.change(job, paused=True)  # or it would renew the fence
         await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", STEP_S)
-        if found and found.mirror.role == Role.ROLE_LEASED and found.mirror.peer == settings.successor:
+        role = found.mirror.role if found and found.mirror.peer == settings.successor else None
+        if role == Role.ROLE_LEASED:
             await source.mirrors("SetSuccessor", peer="", timeout_s=STEP_S)
         # An old primary keeps its queue, from which `reverse` learns what was not mirrored.
-        if found and found.mirror.role != Role.ROLE_SUPERSEDED and consumer_in(found, settings):
+        if role != Role.ROLE_SUPERSEDED and consumer_in(found, settings):
             await source.client.changes.drop(settings.consumer, discard=True, timeout_s=STEP_S)
             is_dropped = True
     except (HoldfastError, click.UsageError) as problem:

@@ -98,7 +98,9 @@ async def _checked(
             f"the first copy of {name} is not complete, so keys are missing. To accept that, add --force"
         )
     failure = await _reach_source(clusters, mirror, given)
-    if mirror.is_following and planned:
+    if found.mirror.role == Role.ROLE_PROMOTING and not force:
+        await _check_not_given_up(mirror)
+    elif mirror.is_following and planned:
         await _check_handover(mirror, failure)
     elif mirror.is_following and not force:
         await _check_lost(mirror, failure, began)
@@ -142,6 +144,17 @@ async def _check_lost(mirror: _Mirror, failure: Exception | None, began: float) 
         )
 
 
+async def _check_not_given_up(mirror: _Mirror) -> None:
+    """The mirror has taken no page since its promotion began."""
+    theirs = mirror.source and await mirror.source.describe()
+    if theirs and theirs.mirror.role != Role.ROLE_SUPERSEDED:
+        raise refusal(
+            f"the promotion of {mirror.name} was interrupted, and its source may have taken writes since. To"
+            " give these up, add --force. To follow the source again, run `holdfast mirror create` with"
+            " --overwrite"
+        )
+
+
 async def _check_handover(mirror: _Mirror, failure: Exception | None) -> None:
     if mirror.source is None or mirror.stored is None:
         raise refusal(
@@ -168,6 +181,8 @@ async def _hand_over(mirrors: list[_Mirror]) -> None:
         await for_all(map(_fence, mirrors))
         await for_all(map(_drain, mirrors))
     except HoldfastError as problem:
+        if problem.field == "role":  # so to give up would open both sides
+            raise CommandError(f"another command is at work: {problem}. Run this one again") from None
         names = " ".join(each.name for each in mirrors)
         raise CommandError(
             f"the handover is not complete, and the source may refuse writes: {problem}. Run this command"

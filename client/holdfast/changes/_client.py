@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import builtins
 import inspect
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
 
+from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.consumers import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
@@ -283,7 +283,7 @@ class ChangeQueues:
         request.MergeFrom(common)
         # An attempt gets 0.4 of the timeout, and a node waits for half of that at most.
         limit_s = max(self._slow(None), 5 * wait_s) if timeout_s is None else timeout_s
-        asked_at = time.monotonic()
+        asked_at = elapsed_ms() / 1000
         return page_of(await self._call("Take", request, limit_s, places.start), places.start, asked_at)
 
     def _cuts(self, prefix: bytes, places: KeyRange) -> builtins.list[bytes]:

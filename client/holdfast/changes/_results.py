@@ -95,7 +95,7 @@ class ChangePage:
         receipt: what `ChangeQueues.confirm` sends. Empty: there is nothing to confirm.
         start: where the search began. Nothing was queued between it and `places`.
         middle: in a copy, a place that about halves what the shard has left. Empty: little is left.
-        asked_at: `time.monotonic()` before the page was asked for.
+        asked_at: before the page was asked for, in seconds of a clock that runs on while the machine sleeps.
         message: the node's answer, which `holdfast.v1.Mirrors.Apply` takes as it is.
     """
 

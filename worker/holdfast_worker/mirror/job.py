@@ -7,7 +7,6 @@ stops the job, and the mirror keeps its keys until an operator says which side i
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Any, Final
 
 from holdfast.errors import HoldfastError
@@ -117,7 +116,7 @@ class _Job:
         consumer = self._checked_consumer(source, theirs)
         assert ours is not None, "it follows"
         assert theirs is not None, "it has the consumer"
-        pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), "")
+        pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
         status = None
         try:
             # A cluster without its placement leader counts no shards.
@@ -136,6 +135,19 @@ class _Job:
             details={"lag_keys": figures.keys + figures.uncopied_keys, "problem": problem},
         )
         return pace
+
+    def _fenced(self, source: types_pb2.Mirror) -> str:
+        """Why the source takes no writes. Empty: it does."""
+        if source.role != Role.ROLE_SUPERSEDED:
+            return ""
+        namespace = self._mirror.namespace
+        if source.peer == self._settings.successor:
+            advice = f"If it was interrupted, repeat `holdfast mirror promote {namespace} --planned`"
+            return f"a handover has begun, and neither side accepts writes. {advice}"
+        return (
+            f"the source has the successor {source.peer}, whose changes do not come here. To follow that:"
+            f" holdfast mirror create {namespace} --from SUCCESSOR --overwrite"
+        )
 
     def _checked_consumer(self, source: Side, found: placement_pb2.Namespace | None) -> types_pb2.Consumer:
         """Raises StoppedError unless the source is the one that was copied, with all its changes."""
@@ -165,19 +177,22 @@ class _Job:
 
     async def _renew(self, source: Side, pages: Pages) -> None:
         """Lets a source that fences itself go on. It never returns."""
-        settings, is_leased = self._settings, False
+        settings, is_leased, lifted_ms = self._settings, False, 0
         if not settings.fence_after_ms:
             await asyncio.Event().wait()
         while True:
             await asyncio.sleep(settings.fence_after_ms / 1000 / RENEWALS if is_leased else TELL_S)
-            # A shard that is down must not hold up the others, and a source with a successor refuses both.
-            with suppress(HoldfastError):
-                if pages.complete_ms and not is_leased:
+            try:
+                # A lease that an operator has lifted returns only if the mirror still applies pages.
+                if pages.complete_ms > lifted_ms and not is_leased:
                     lease = {"peer": settings.successor, "silence_ms": settings.fence_after_ms}
                     await source.mirrors("SetSuccessor", **lease)
                     is_leased = True
                 if is_leased:
                     await source.mirrors("Renew", complete_ms=pages.complete_ms, timeout_s=RENEW_S)
+            except HoldfastError as problem:  # a shard that is down must not hold up the others
+                if problem.field == "role":
+                    is_leased, lifted_ms = False, pages.complete_ms
 
     # ---- after the promotion ----
 

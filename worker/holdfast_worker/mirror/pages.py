@@ -9,15 +9,18 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from typing import Any, Final, NamedTuple
 
+from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared import retry
 from holdfast.changes import ChangePage, Consumer, Round
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError, OutOfSpaceError, Reason
 from holdfast.keys import KeyRange
 from holdfast.v1 import placement_pb2
 
@@ -30,6 +33,8 @@ BEAT_S: Final = (0.15, 1.0)
 APPLY_S: Final = 10.0
 PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
+SWEEP_REST: Final = 9
+"""So a full mirror takes the pages that do not fit for a tenth of the time at most."""
 
 
 class Pace(NamedTuple):
@@ -73,7 +78,7 @@ class Pages:
         self._source, self._mirror, self._consumer, self._delivered = source, mirror, consumer, delivered
         self.complete_ms = 0
         self.problems: dict[bytes, str] = {}
-        self._clock_offset_ms = 0.0
+        self._clock_offset_ms = self._sweep_at = 0.0
         self._beats: dict[KeyRange, float] = {}
         self._rounds: dict[bytes, float] = {}
 
@@ -112,7 +117,7 @@ class Pages:
         return True
 
     async def _insist(self, page: ChangePage) -> None:
-        """Waits for a shard that is down or full. Other ranges go on, and their deletions may make room."""
+        """Waits for a shard that is down or full. Other ranges go on."""
         try:
             for attempt in count(1):
                 try:
@@ -121,9 +126,29 @@ class Pages:
                     if not (retry.may_pass(problem.reason) or problem.reason is Reason.OUT_OF_SPACE):
                         raise
                     self.problems[page.start] = f"this cluster does not accept changes: {problem}"
+                    if problem.reason is Reason.OUT_OF_SPACE and time.monotonic() >= self._sweep_at:
+                        await self._sweep()
                 await asyncio.sleep(retry.backoff_ms(attempt, random.random(), PAUSE_MS_MAX) / 1000)
         finally:
             self.problems.pop(page.start, None)
+
+    async def _sweep(self) -> None:
+        """Applies each page that fits. The deletions that make room may be behind one that does not."""
+        changes, start, began = self._source.client.changes, b"", time.monotonic()
+        self._sweep_at = math.inf
+        try:
+            while True:
+                page = await changes.take(self._consumer, start=start)
+                with suppress(OutOfSpaceError):
+                    await self._apply(page)
+                    await changes.confirm(page)
+                if not (start := page.next):
+                    return
+        except HoldfastError:
+            return  # the page that waits will meet it too
+        finally:
+            now = time.monotonic()
+            self._sweep_at = now + SWEEP_REST * (now - began)
 
     async def _apply(self, page: ChangePage) -> None:
         asked_ms = int(1000 * page.asked_at + self._clock_offset_ms)
@@ -135,4 +160,4 @@ class Pages:
 
     def _set_clock(self, clock_ms: int) -> None:
         """The mirror has read its clock before now, so times that are derived from it are never too late."""
-        self._clock_offset_ms = clock_ms - 1000 * time.monotonic()
+        self._clock_offset_ms = clock_ms - elapsed_ms()
