@@ -11,9 +11,10 @@ from typing import Any, Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
-from holdfast.types import Level, Outcome
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.placement_pb2 import SetNamespaceRequest
+from holdfast.v1.types_pb2 import LEVEL_ANY
 
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.feature_levels import QUEUES_LEVEL
@@ -106,7 +107,7 @@ class Queues:
         answers, result = await self._ask(namespace, operation, take.consumer, call)
         # A linearizable read has what was acknowledged before it began, and the stamp is of its end.
         complete_ms = max(0, answers.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
-        return Taken(result.changes, complete_ms, is_fenced=answers.level == Level.ANY)
+        return Taken(result.changes, complete_ms, is_fenced=answers.level == LEVEL_ANY)
 
     async def confirm(
         self, namespace: str, page: pb.Confirm, refusals: Mapping[bytes, Any], call: Call
