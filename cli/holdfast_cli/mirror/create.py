@@ -318,7 +318,7 @@ async def _wait_for_copy(clusters: Clusters, job: Job) -> None:
                     display.show(done, total, f"{100 * done // total} % of {count_text(total, 'key')}")
             if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + STALLED_S:
                 cause = f"Its job is {entry.phase}" + (f": {why}" if why else "")
-                raise CommandError(f"{name} is a mirror, but is not being copied. {cause}")
+                raise CommandError(f"{name} is a mirror, but its copy is not complete. {cause}")
             if why:
                 display.show(0, 1, why)
             await asyncio.sleep(POLL_S)

@@ -7,6 +7,8 @@ stops the job, and the mirror keeps its keys until an operator says which side i
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from typing import Any, Final
 
 from holdfast.errors import HoldfastError
@@ -21,6 +23,8 @@ from holdfast_worker.run import RetryError, Run, StoppedError
 CHECK_S: Final = 0.5
 CHECK_BEATS: Final = 3
 """A check costs a log entry in each shard of the mirror, as a beat does."""
+FIGURES_S: Final = 5.0
+"""The figures of a queue may show a copy for this long after its end."""
 TELL_S: Final = 0.25
 CONNECT_S: Final = 3.0
 RENEW_S: Final = 1.0
@@ -41,7 +45,7 @@ class _Job:
         self._run, self._destination = run, run.destination
         self._settings, self._mirror = run.settings(Settings), Side(run.client)
         self._name = f"{run.job.namespace} --from {self._settings.source}"
-        self._has_seen_consumer = False
+        self._has_seen_consumer, self._copied_again_at = False, math.inf
 
     async def work(self) -> None:
         if await self._is_following():
@@ -127,14 +131,26 @@ class _Job:
             problem = problem or f"this cluster does not answer for the whole namespace: {failure}"
         figures, lag = consumer.figures, lag_s(status) if status else None
         is_copying = bool(figures.copying_shards) or (status is not None and lag is None)
+        overflow = self._overflow(bool(figures.copying_shards) and lag is not None)
         self._run.report(
             doing="copying" if is_copying else "following",
             done=_copied(theirs, figures) if is_copying else None,
             total=theirs.keys if is_copying else None,
             lag_s=lag,
-            details={"lag_keys": figures.keys + figures.uncopied_keys, "problem": problem},
+            details={"lag_keys": figures.keys + figures.uncopied_keys, "problem": problem or overflow},
         )
         return pace
+
+    def _overflow(self, is_copied_again: bool) -> str:
+        """Why a mirror that was complete is being copied. Empty: it is not."""
+        now = time.monotonic()
+        self._copied_again_at = min(self._copied_again_at, now) if is_copied_again else math.inf
+        if now < self._copied_again_at + FIGURES_S:
+            return ""
+        return (
+            "the source's queue was full, so the keys are copied again. If that does not end, run `holdfast"
+            f" mirror create {self._name}` with a larger --queue-size"
+        )
 
     def _fenced(self, source: types_pb2.Mirror) -> str:
         """Why the source takes no writes. Empty: it does."""

@@ -1,12 +1,16 @@
-"""Whom the job of a promoted mirror tells to refuse writes."""
+"""What the job of a mirror reports, and whom it tells to refuse writes after a promotion."""
 
 from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from holdfast.v1.mirrors_pb2 import MirrorsStatusResponse
 from holdfast.v1.placement_pb2 import Namespace
+from holdfast_worker.destinations import Cluster
+from holdfast_worker.mirror import job
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.side import Role, Settings
 
@@ -43,3 +47,22 @@ def test_only_the_old_primary_is_fenced(cluster_id, found, is_fenced):
     asyncio.run(fence_old_primary(source, None, SETTINGS))
 
     assert calls == [("SetSuccessor", {"peer": "us"})] * is_fenced
+
+
+@pytest.mark.parametrize("was_copied", [False, True])
+def test_a_copy_that_starts_over_names_the_queue_size(was_copied, monkeypatch):
+    """Under enough load it never ends, and its progress stays at nothing."""
+    monkeypatch.setattr(job, "FIGURES_S", 0)
+    reports = []
+    theirs = Namespace(consumers=[OURS[0] | {"figures": {"copying_shards": 1}}])
+    ours = Namespace(mirror={"role": Role.ROLE_FOLLOWING, "incarnation": 1, "consumer_id": 7})
+    status = MirrorsStatusResponse(ranges=[{"is_copied": was_copied}])
+    mirror = SimpleNamespace(
+        namespace="shop", describe=AsyncMock(return_value=ours), status=AsyncMock(return_value=status)
+    )
+    monkeypatch.setattr(job, "Side", lambda _: mirror)
+    run = Mock(destination=Mock(Cluster), settings=lambda _: SETTINGS, report=lambda **r: reports.append(r))
+    source = SimpleNamespace(cluster_id="eu", incarnation=1, describe=AsyncMock(return_value=theirs))
+    asyncio.run(job._Job(run)._check(source, SimpleNamespace(problems={})))
+
+    assert ("--queue-size" in reports[0]["details"]["problem"]) == was_copied
