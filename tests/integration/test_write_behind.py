@@ -275,8 +275,10 @@ def test_a_recovered_cluster_stops_the_job(site):
     in_this_process(site, "recovered", act)
 
 
-def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
-    """The parent is written only when the child has been set aside."""
+def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site, monkeypatch):
+    """The parent is written only when the child is set aside. Many refused rows make their own tries rare."""
+    monkeypatch.setattr(write_behind, "RETRY_S_MIN", 600)
+    monkeypatch.setattr(write_behind, "RETRY_S_MAX", 600)
     site.sql("CREATE TABLE late (key TEXT PRIMARY KEY, value TEXT REFERENCES late)")
 
     async def act(run):
@@ -292,7 +294,7 @@ def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site):
         job._hand_in = hand_in_and_write
         await client.put("child", "parent")
         async with running(job):
-            await client.changes.wait("child", timeout_s=60)
+            await client.changes.wait("child", timeout_s=20)
 
     in_this_process(site, "late", act)
 

@@ -19,6 +19,7 @@ from typing import Final
 
 import msgspec
 from holdfast._shared import retry
+from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals, Round
 from holdfast.errors import HoldfastError, Reason
 
@@ -38,10 +39,10 @@ PROBE_S: Final = 5.0
 DOUBT_S: Final = 10.0
 """A job says that it works after its first round, or this time. A claim passes even if a row is locked."""
 REPORT_S: Final = 0.5
-RETRY_S_MIN, RETRY_S_MAX = 0.25, 60.0
+RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
 """Between the tries of refused rows. The pause doubles while none of them is stored."""
-PUT_OFF_S_MAX: Final = 2.0
-"""The same while one is only put off."""
+PUT_OFF_S: Final = 0.3
+"""Between the tries of rows that are only put off."""
 EARLY_KEYS_MAX: Final = 100_000
 RETRY_SHARE: Final = 0.1
 """Of the job's time, at most."""
@@ -90,7 +91,7 @@ class WriteBehind:
         self._has_put_off = asyncio.Event()
         # Rows that may need one of a later page, with the time of their own. A later round decides.
         self._early: dict[bytes, int] = {}
-        self._complete_ms = 0
+        self._complete_ms = self._put_off_ms = 0
         self._figures: dict[str, object] = {}
         self._works_at = math.inf
 
@@ -108,6 +109,7 @@ class WriteBehind:
                 )
                 tasks.create_task(self._store_pages())
                 tasks.create_task(self._retry_refused())
+                tasks.create_task(self._retry_put_off())
                 tasks.create_task(self._report_figures())
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
@@ -178,7 +180,7 @@ class WriteBehind:
             async with self._turn:
                 refusals = await self._store(changes)
             for page, stored in batch:
-                self._put_off(page, refusals)
+                self._note_early(page, refusals)
                 if not stored.cancelled():
                     stored.set_result(self._reasons(page, refusals))
             if len(changes) < FULL_ROWS and not any(page.next for page, _ in batch):
@@ -203,54 +205,60 @@ class WriteBehind:
 
     # ---- refused rows ----
 
-    def _put_off(self, page: ChangePage, refusals: dict[bytes, Refusal]) -> None:
+    def _note_early(self, page: ChangePage, refusals: dict[bytes, Refusal]) -> None:
         for key in (each.key for each in page.changes if each.key in refusals):
             if refusals[key].may_be_order and len(self._early) < EARLY_KEYS_MAX:
                 self._early[key] = page.complete_ms
-            if key in self._early or refusals[key].reason.startswith(retry.NOT_YET):
-                self._has_put_off.set()
 
-    def _reasons(self, page: ChangePage, refusals: dict[bytes, Refusal]) -> Refusals:
+    def _reasons(self, page: ChangePage, refusals: dict[bytes, Refusal]) -> dict[bytes, str]:
+        """For the confirmation of the page. Rows that it puts off will be tried again."""
         reasons = {}
         for key in (each.key for each in page.changes if each.key in refusals):
             reason, may_be_order = refusals[key]
-            reasons[key] = retry.NOT_YET + reason if may_be_order and key in self._early else reason
+            reasons[key] = NOT_YET + reason if may_be_order and key in self._early else reason
+            if reasons[key].startswith(NOT_YET):
+                self._put_off_ms = max(self._put_off_ms, page.complete_ms)
+                self._has_put_off.set()
         return reasons
 
     async def _retry_refused(self) -> None:
         pause_s = RETRY_S_MIN
         while True:
-            began = time.monotonic()
-            self._has_put_off.clear()
-            self._early = {key: at_ms for key, at_ms in self._early.items() if at_ms >= self._complete_ms}
-            longest_s = PUT_OFF_S_MAX
+            began, stored = time.monotonic(), 0
             with _outages_pass():
-                stored, left, put_off = await self._retry_all()
+                stored, left = await self._retry(beginning="")
                 self._report(details={"retried": {"stored": stored, "refused": left}})
-                longest_s = (
-                    RETRY_S_MIN if stored else PUT_OFF_S_MAX if put_off or self._early else RETRY_S_MAX
-                )
-            pause_s = min(2 * pause_s, longest_s)
-            await asyncio.sleep(max(RETRY_S_MIN, (time.monotonic() - began) / RETRY_SHARE))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s - RETRY_S_MIN):
-                    await self._has_put_off.wait()
-                pause_s = RETRY_S_MIN / 2
+            pause_s = RETRY_S_MIN if stored else min(2 * pause_s, RETRY_S_MAX)
+            await asyncio.sleep(max(pause_s, (time.monotonic() - began) / RETRY_SHARE))
 
-    async def _retry_all(self) -> tuple[int, int, int]:
-        """Returns how many rows are stored now, how many are not, and how many of these are only put off."""
-        start, stored, left, put_off = b"", 0, 0, 0
+    async def _retry_put_off(self) -> None:
+        """Callers wait for these, so they do not share the long pauses of the others."""
+        took_s = 0.0
+        while await self._has_put_off.wait():
+            await asyncio.sleep(max(PUT_OFF_S, took_s / RETRY_SHARE))
+            began, complete_ms = time.monotonic(), self._complete_ms
+            self._early = {key: at_ms for key, at_ms in self._early.items() if at_ms >= complete_ms}
+            with _outages_pass():
+                await self._retry(beginning=NOT_YET)
+                if self._put_off_ms < complete_ms:  # or a row may have been set aside only after this try
+                    self._has_put_off.clear()
+            took_s = time.monotonic() - began
+
+    async def _retry(self, beginning: str) -> tuple[int, int]:
+        """Tries the rows whose reasons begin so. Returns how many are stored now, and how many are not."""
+        start, stored, left = b"", 0, 0
         while True:
             async with self._turn:  # or a later write of a key could be stored between the take and the store
                 page = await self._changes.take(self._consumer, start=start, refused=True, limit=200)
-                refusals = await self._store(page.changes) if page.changes else {}
-            reasons = self._reasons(page, refusals)
-            if reasons != {change.key: change.refusal for change in page.changes}:
-                await self._changes.confirm(page, reasons)
-            stored, left = stored + len(page.changes) - len(reasons), left + len(reasons)
-            put_off += sum(reason.startswith(retry.NOT_YET) for reason in reasons.values())
+                before = {each.key: each.refusal for each in page.changes}
+                tried = [each for each in page.changes if each.refusal.startswith(beginning)]
+                reasons = self._reasons(page, await self._store(tried) if tried else {})
+                reasons |= {key: reason for key, reason in before.items() if not reason.startswith(beginning)}
+                if reasons != before:
+                    await self._changes.confirm(page, reasons)
+            stored, left = stored + len(before) - len(reasons), left + len(reasons)
             if not (start := page.next):
-                return stored, left, put_off
+                return stored, left
 
     # ---- reports ----
 
