@@ -238,10 +238,13 @@ class WriteBehind:
             await asyncio.sleep(max(PUT_OFF_S, took_s / RETRY_SHARE))
             began, complete_ms = time.monotonic(), self._complete_ms
             self._early = {key: at_ms for key, at_ms in self._early.items() if at_ms >= complete_ms}
+            self._has_put_off.clear()
+            is_done = False
             with _outages_pass():
                 await self._retry(beginning=NOT_YET)
-                if self._put_off_ms < complete_ms:  # or a row may have been set aside only after this try
-                    self._has_put_off.clear()
+                is_done = self._put_off_ms < complete_ms  # or a row may be set aside only after this try
+            if not is_done:
+                self._has_put_off.set()
             took_s = time.monotonic() - began
 
     async def _retry(self, beginning: str) -> tuple[int, int]:
