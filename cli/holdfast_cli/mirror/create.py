@@ -80,6 +80,13 @@ class _Pair(NamedTuple):
         return next((each for each in found if each.name == name or each.id == number), None)
 
     @property
+    def lease_ms(self) -> int:
+        """After how much silence of this cluster the source refuses writes. 0: never."""
+        mirror = self.theirs.mirror
+        is_ours = mirror.peer in (self.here.peer, self.stored and self.stored.settings.successor)
+        return mirror.silence_ms if is_ours else 0
+
+    @property
     def layout(self) -> dict[str, Any]:
         return {name: getattr(self.theirs, name) for name in ("hashed", "unit_parts", "unit_separator")}
 
@@ -178,7 +185,7 @@ def _source_problem(pair: _Pair, asked: Asked) -> str:
             f"{name} at {asked.source} is no promoted mirror. Run `mirror reverse` against the old primary,"
             " with --from the promoted side"
         )
-    if asked.fence_after_ms and mirror.role == Role.ROLE_LEASED and not pair.is_following:
+    if asked.fence_after_ms and mirror.role == Role.ROLE_LEASED and not pair.lease_ms:
         return f"{name} at {asked.source} depends on {mirror.peer}: only one mirror can have --fence-after"
     return ""
 
@@ -291,7 +298,7 @@ async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked, destination:
         consumer_id=mirror.consumer_id,
         incarnation=mirror.incarnation,
         successor=pair.here.peer,
-        fence_after_ms=asked.fence_after_ms or kept_ms,
+        fence_after_ms=asked.fence_after_ms or kept_ms or pair.lease_ms,  # a lease must be renewed
     )
     fields: dict[str, Any] = {"settings": asdict(settings), "destination": destination}
     if stored is not None:
