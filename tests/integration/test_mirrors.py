@@ -298,7 +298,7 @@ def test_a_restored_mirror_stays_one_and_needs_a_new_copy(cluster, pair_of, tmp_
     pair.source.put("a", "")
     pair.follow()
     pair.round()
-    command(cluster, f"backup create {tmp_path} -n saved-us")
+    assert PRIMARY in command(cluster, f"backup create {tmp_path} -n saved-us")["warnings"][0]
     (backup,) = (each for each in tmp_path.iterdir() if each.is_dir())
     command(cluster, "namespace delete saved-us --confirm saved-us")
     command(cluster, f"backup restore {backup} -n saved-us")

@@ -18,6 +18,7 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.types_pb2 import Mirror
 
 from holdfast_cli.backup.client import BackupClient, as_temporary
 from holdfast_cli.backup.manifest import Image, Manifest, pieces
@@ -41,7 +42,8 @@ async def create(
                 imaging = _Imaging(client, sources, folder, first, only, load_percent, display)
                 catalog, images = await imaging.run()
             flaws = [imaging.flaws[image] for image in images if image in imaging.flaws]
-            partial, warnings = bool(only or flaws), (*sources.warnings, *flaws, *_unstored(catalog))
+            partial = bool(only or flaws)
+            warnings = (*sources.warnings, *flaws, *_unstored(catalog), *_not_primary(catalog))
             manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
             verify(folder, manifest)
             folder.finish(manifest)
@@ -61,6 +63,16 @@ def _unstored(catalog: pb.Catalog) -> list[str]:
         for space in catalog.namespaces
         for each in space.consumers
         if each.stores and (count := each.figures.keys + each.figures.refused)
+    ]
+
+
+def _not_primary(catalog: pb.Catalog) -> list[str]:
+    """Warns of namespaces whose writes another cluster takes."""
+    return [
+        f"namespace {space.name} has only the changes that had reached it from its primary,"
+        f" {space.mirror.peer}: see `holdfast mirror status`"
+        for space in catalog.namespaces
+        if space.mirror.role in {Mirror.ROLE_FOLLOWING, Mirror.ROLE_PROMOTING, Mirror.ROLE_SUPERSEDED}
     ]
 
 
