@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
@@ -18,7 +19,7 @@ from typing import Any, Final
 import click
 from holdfast._shared import retry
 from holdfast.errors import HoldfastError
-from holdfast.v1.mirrors_pb2 import MirrorsStatusResponse
+from holdfast.v1.cache_pb2 import MirrorRange
 from holdfast.v1.placement_pb2 import Namespace
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
@@ -208,7 +209,8 @@ async def _fence(mirror: _Mirror) -> None:
 async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[str, Any]:
     here, stored = mirror.here, mirror.stored
     if mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
-        return _row(mirror, await here.mirrors("SetSuccessor", peer="", timeout_s=FENCE_S))
+        await here.mirrors("SetSuccessor", peer="", timeout_s=FENCE_S)
+        return _row(mirror, ())
     if stored and mirror.source and not mirror.is_fenced:
         with suppress(HoldfastError):
             mirror.is_fenced = not await fence_old_primary(mirror.source, here, stored.settings)
@@ -231,21 +233,19 @@ async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[
                 await clusters.jobs.change(stored.entry.job, settings=settings, paused=False)
             except HoldfastError as problem:
                 note(f"warning: job {stored.entry.job.path} is not restarted: {problem}")
-    return _row(mirror, status)
+    return _row(mirror, status.ranges)
 
 
 # ---- output ----
 
 
-def _row(mirror: _Mirror, status: MirrorsStatusResponse) -> dict[str, Any]:
+def _row(mirror: _Mirror, ranges: Sequence[MirrorRange]) -> dict[str, Any]:
     def bound(name: str, place: bytes) -> dict[str, Any]:
         return {name: place.hex()} if mirror.found.hashed else bytes_field(name, place)
 
     def until(time_ms: int) -> dict[str, Any]:
         return {"complete_until_ms": time_ms or None, "complete_until": time_text(time_ms)}
 
-    is_reopened = mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}
-    ranges = () if is_reopened else status.ranges
     return {
         "namespace": mirror.name,
         **until(min((each.complete_ms for each in ranges), default=0)),

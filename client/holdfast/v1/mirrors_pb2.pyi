@@ -72,6 +72,28 @@ class MirrorsFollowRequest(_message.Message):
 Global___MirrorsFollowRequest: _TypeAlias = MirrorsFollowRequest  # noqa: Y015
 
 @_typing.final
+class MirrorsFollowResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MIRROR_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """As it is now."""
+
+    def __init__(
+        self,
+        *,
+        mirror: _types_pb2.Mirror | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsFollowResponse: _TypeAlias = MirrorsFollowResponse  # noqa: Y015
+
+@_typing.final
 class MirrorsApplyRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -229,6 +251,34 @@ class MirrorsPromoteRequest(_message.Message):
 Global___MirrorsPromoteRequest: _TypeAlias = MirrorsPromoteRequest  # noqa: Y015
 
 @_typing.final
+class MirrorsPromoteResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MIRROR_FIELD_NUMBER: _builtins.int
+    RANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """As it is now."""
+
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.MirrorRange]:
+        """One for each shard, in order: up to which time it is complete."""
+
+    def __init__(
+        self,
+        *,
+        mirror: _types_pb2.Mirror | None = ...,
+        ranges: _abc.Iterable[_cache_pb2.MirrorRange] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror", "ranges", b"ranges"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsPromoteResponse: _TypeAlias = MirrorsPromoteResponse  # noqa: Y015
+
+@_typing.final
 class MirrorsSetSuccessorRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -259,6 +309,28 @@ class MirrorsSetSuccessorRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MirrorsSetSuccessorRequest: _TypeAlias = MirrorsSetSuccessorRequest  # noqa: Y015
+
+@_typing.final
+class MirrorsSetSuccessorResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MIRROR_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def mirror(self) -> _types_pb2.Mirror:
+        """As it is now."""
+
+    def __init__(
+        self,
+        *,
+        mirror: _types_pb2.Mirror | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsSetSuccessorResponse: _TypeAlias = MirrorsSetSuccessorResponse  # noqa: Y015
 
 @_typing.final
 class MirrorsRenewRequest(_message.Message):

@@ -49,7 +49,7 @@ class MirrorsStub(object):
         self.Follow = channel.unary_unary(
                 '/holdfast.v1.Mirrors/Follow',
                 request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsFollowRequest.SerializeToString,
-                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.FromString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsFollowResponse.FromString,
                 _registered_method=True)
         self.Apply = channel.unary_unary(
                 '/holdfast.v1.Mirrors/Apply',
@@ -64,12 +64,12 @@ class MirrorsStub(object):
         self.Promote = channel.unary_unary(
                 '/holdfast.v1.Mirrors/Promote',
                 request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsPromoteRequest.SerializeToString,
-                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.FromString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsPromoteResponse.FromString,
                 _registered_method=True)
         self.SetSuccessor = channel.unary_unary(
                 '/holdfast.v1.Mirrors/SetSuccessor',
                 request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsSetSuccessorRequest.SerializeToString,
-                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.FromString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsSetSuccessorResponse.FromString,
                 _registered_method=True)
         self.Renew = channel.unary_unary(
                 '/holdfast.v1.Mirrors/Renew',
@@ -144,7 +144,7 @@ def add_MirrorsServicer_to_server(servicer, server):
             'Follow': grpc.unary_unary_rpc_method_handler(
                     servicer.Follow,
                     request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsFollowRequest.FromString,
-                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.SerializeToString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsFollowResponse.SerializeToString,
             ),
             'Apply': grpc.unary_unary_rpc_method_handler(
                     servicer.Apply,
@@ -159,12 +159,12 @@ def add_MirrorsServicer_to_server(servicer, server):
             'Promote': grpc.unary_unary_rpc_method_handler(
                     servicer.Promote,
                     request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsPromoteRequest.FromString,
-                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.SerializeToString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsPromoteResponse.SerializeToString,
             ),
             'SetSuccessor': grpc.unary_unary_rpc_method_handler(
                     servicer.SetSuccessor,
                     request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsSetSuccessorRequest.FromString,
-                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.SerializeToString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsSetSuccessorResponse.SerializeToString,
             ),
             'Renew': grpc.unary_unary_rpc_method_handler(
                     servicer.Renew,
@@ -205,7 +205,7 @@ class Mirrors(object):
             target,
             '/holdfast.v1.Mirrors/Follow',
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsFollowRequest.SerializeToString,
-            holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.FromString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsFollowResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -286,7 +286,7 @@ class Mirrors(object):
             target,
             '/holdfast.v1.Mirrors/Promote',
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsPromoteRequest.SerializeToString,
-            holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.FromString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsPromoteResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -313,7 +313,7 @@ class Mirrors(object):
             target,
             '/holdfast.v1.Mirrors/SetSuccessor',
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsSetSuccessorRequest.SerializeToString,
-            holdfast_dot_v1_dot_mirrors__pb2.MirrorsStatusResponse.FromString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsSetSuccessorResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -40,7 +40,7 @@ class MirrorsStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> MirrorsAsyncStub: ...
-    Follow: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsFollowRequest, _mirrors_pb2.MirrorsStatusResponse]
+    Follow: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsFollowRequest, _mirrors_pb2.MirrorsFollowResponse]
     """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
     mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
     """
@@ -55,11 +55,11 @@ class MirrorsStub:
     """
     Status: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsStatusRequest, _mirrors_pb2.MirrorsStatusResponse]
     """Also for a namespace that is no mirror. It costs a log entry in each shard."""
-    Promote: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsPromoteRequest, _mirrors_pb2.MirrorsStatusResponse]
+    Promote: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsPromoteRequest, _mirrors_pb2.MirrorsPromoteResponse]
     """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
     minute; after an interruption the namespace refuses writes until the call is repeated.
     """
-    SetSuccessor: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsStatusResponse]
+    SetSuccessor: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsSetSuccessorResponse]
     """At the source. Returns when all shards obey. Consumers can still take what is queued."""
     Renew: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]
     """At a source with `silence_ms`: the mirror still follows. Call it several times in that time."""
@@ -76,7 +76,7 @@ class MirrorsAsyncStub(MirrorsStub):
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
-    Follow: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsFollowRequest, _mirrors_pb2.MirrorsStatusResponse]  # type: ignore[assignment]
+    Follow: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsFollowRequest, _mirrors_pb2.MirrorsFollowResponse]  # type: ignore[assignment]
     """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
     mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
     """
@@ -91,11 +91,11 @@ class MirrorsAsyncStub(MirrorsStub):
     """
     Status: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsStatusRequest, _mirrors_pb2.MirrorsStatusResponse]  # type: ignore[assignment]
     """Also for a namespace that is no mirror. It costs a log entry in each shard."""
-    Promote: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsPromoteRequest, _mirrors_pb2.MirrorsStatusResponse]  # type: ignore[assignment]
+    Promote: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsPromoteRequest, _mirrors_pb2.MirrorsPromoteResponse]  # type: ignore[assignment]
     """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
     minute; after an interruption the namespace refuses writes until the call is repeated.
     """
-    SetSuccessor: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsStatusResponse]  # type: ignore[assignment]
+    SetSuccessor: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsSetSuccessorResponse]  # type: ignore[assignment]
     """At the source. Returns when all shards obey. Consumers can still take what is queued."""
     Renew: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]  # type: ignore[assignment]
     """At a source with `silence_ms`: the mirror still follows. Call it several times in that time."""
@@ -115,7 +115,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _mirrors_pb2.MirrorsFollowRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_mirrors_pb2.MirrorsStatusResponse, _abc.Awaitable[_mirrors_pb2.MirrorsStatusResponse]]:
+    ) -> _typing.Union[_mirrors_pb2.MirrorsFollowResponse, _abc.Awaitable[_mirrors_pb2.MirrorsFollowResponse]]:
         """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
         mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
         """
@@ -148,7 +148,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _mirrors_pb2.MirrorsPromoteRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_mirrors_pb2.MirrorsStatusResponse, _abc.Awaitable[_mirrors_pb2.MirrorsStatusResponse]]:
+    ) -> _typing.Union[_mirrors_pb2.MirrorsPromoteResponse, _abc.Awaitable[_mirrors_pb2.MirrorsPromoteResponse]]:
         """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
         minute; after an interruption the namespace refuses writes until the call is repeated.
         """
@@ -158,7 +158,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _mirrors_pb2.MirrorsSetSuccessorRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_mirrors_pb2.MirrorsStatusResponse, _abc.Awaitable[_mirrors_pb2.MirrorsStatusResponse]]:
+    ) -> _typing.Union[_mirrors_pb2.MirrorsSetSuccessorResponse, _abc.Awaitable[_mirrors_pb2.MirrorsSetSuccessorResponse]]:
         """At the source. Returns when all shards obey. Consumers can still take what is queued."""
 
     @_abc_1.abstractmethod

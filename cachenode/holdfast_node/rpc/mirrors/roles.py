@@ -112,13 +112,17 @@ class RoleCalls:
             clock_ms=min(result.clock_ms for result in results),
         )
 
-    async def _follow(self, leading: Leading, request: pb.MirrorsFollowRequest) -> pb.MirrorsStatusResponse:
+    async def _follow(self, leading: Leading, request: pb.MirrorsFollowRequest) -> pb.MirrorsFollowResponse:
+        await self._become_mirror(leading, request)
+        return pb.MirrorsFollowResponse(mirror=(await self._status(leading, request)).mirror)
+
+    async def _become_mirror(self, leading: Leading, request: pb.MirrorsFollowRequest) -> None:
         before = _found(leading, namespace_of(request))
         wanted = Mirror(Role.FOLLOWING, _checked_peer(request.peer), request.incarnation, request.consumer_id)
         self._check_source(before, request)
         if before.mirror._replace(peer=wanted.peer) == wanted:
             await self._set(leading, before, wanted, dry_run=request.dry_run)
-            return await self._status(leading, request)
+            return
         if request.consumer_id and before.mirror.source == wanted.source:
             raise wrong_role(before.name, before.mirror, ": a new copy needs a new consumer")
         await self._set(leading, before, wanted, dry_run=True)
@@ -127,7 +131,7 @@ class RoleCalls:
                 raise wrong_role(before.name, before.mirror, ": ask to overwrite it")
             await self._check_empty(leading, before)
         if request.dry_run:
-            return await self._status(leading, request)
+            return
         space = await self._set(leading, before, wanted, home=new_home())
         if not request.overwrite:
             try:
@@ -136,7 +140,6 @@ class RoleCalls:
                 if problem.field == "overwrite":
                     await self._set(leading, space, before.mirror, home=before.home)
                 raise
-        return await self._status(leading, request)
 
     def _check_source(self, space: Namespace, request: pb.MirrorsFollowRequest) -> None:
         if not request.dry_run and not (request.incarnation and request.consumer_id):
@@ -161,7 +164,9 @@ class RoleCalls:
             )
             raise error(Reason.CONDITION_FAILED, message, field="overwrite")
 
-    async def _promote(self, leading: Leading, request: pb.MirrorsPromoteRequest) -> pb.MirrorsStatusResponse:
+    async def _promote(
+        self, leading: Leading, request: pb.MirrorsPromoteRequest
+    ) -> pb.MirrorsPromoteResponse:
         space, call = _found(leading, namespace_of(request)), leading.call
         if request.wait_ms > 500 * (call.deadline - call.began):
             raise messages.invalid("wait_ms", f"is {request.wait_ms}, more than half of the call's time")
@@ -182,7 +187,8 @@ class RoleCalls:
             await self._renumber(leading, space, results)
             await asyncio.sleep(opens_at - self._context.now())
             await self._set(leading, space, space.mirror._replace(role=Role.PROMOTED))
-        return await self._status(leading, request)
+        status = await self._status(leading, request)
+        return pb.MirrorsPromoteResponse(mirror=status.mirror, ranges=status.ranges)
 
     async def _renumber(
         self, leading: Leading, space: Namespace, survey: list[cache_pb2.MirrorStepResult]
@@ -196,7 +202,7 @@ class RoleCalls:
 
     async def _set_successor(
         self, leading: Leading, request: pb.MirrorsSetSuccessorRequest
-    ) -> pb.MirrorsStatusResponse:
+    ) -> pb.MirrorsSetSuccessorResponse:
         space, silence_ms = _found(leading, namespace_of(request)), request.silence_ms
         if silence_ms and silence_ms not in SILENCE_MS:
             bounds = f"{SILENCE_MS.start}..{SILENCE_MS[-1]}"
@@ -210,7 +216,7 @@ class RoleCalls:
             if space.mirror.role == Role.SUPERSEDED:  # the successor may have given out locks
                 await self._renumber(leading, space, await self._survey(leading, space))
             await self._set(leading, space, NO_MIRROR)
-        return await self._status(leading, request)
+        return pb.MirrorsSetSuccessorResponse(mirror=(await self._status(leading, request)).mirror)
 
 
 def _found(leading: Leading, name: str) -> Namespace:
