@@ -77,4 +77,4 @@ def test_the_packages_of_the_extra_are_checked() -> None:
     named = {text.partition("=")[0].partition(">")[0] for text in extra}
     distributions = {metadata.packages_distributions()[name][0].lower().replace("_", "-") for name in MODULES}
 
-    assert distributions == named - {"holdfast-cache[cli]", "uvloop"}
+    assert distributions == named - {"holdfast-cache[cli,worker]", "uvloop"}
