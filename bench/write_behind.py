@@ -120,6 +120,7 @@ class Ways:
 async def last_commit(connection, table, rows):
     """The time at which the table had all rows. It looks rarely, because counting takes CPU."""
     async with asyncio.timeout(WITHIN_S):
+        # PostgreSQL does not announce new rows, so this polls.
         while connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0] < rows:  # noqa: ASYNC110
             await asyncio.sleep(1)
     query = f"SELECT extract(epoch FROM max(pg_xact_commit_timestamp(xmin))) FROM {table}"

@@ -118,6 +118,7 @@ class Client:
         """The change queues of the namespace."""
         from holdfast.changes import ChangeQueues, _remote
 
+        # The fake overrides this, so the backend is a session here.
         return ChangeQueues(self, _remote.RemoteChanges(self._backend))  # type: ignore[arg-type]
 
     # ---- one key ----

@@ -320,6 +320,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
 
         job._changes.take, job._hand_in = take_and_write, lambda page: handed_in.set() or hand_in(page)
         async with running(job):
+            # A run does not announce its count, so this polls.
             while run.items < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 

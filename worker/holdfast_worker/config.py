@@ -70,6 +70,7 @@ class Config:
         for name, table, folder in tables:
             try:
                 if not NAMESPACE.match(name):
+                    # The handler below adds the name of the destination to these errors.
                     raise ConfigError("its name must be 1 to 64 of a-z, 0-9, '.', '_' and '-'")  # noqa: TRY301
                 if name in bindings:
                     raise ConfigError("it is defined twice: give each its own name, as in NAME=URL")  # noqa: TRY301

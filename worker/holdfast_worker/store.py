@@ -161,6 +161,7 @@ class Jobs:
         """The job once `until` is true of it, or when the time is up. None: it was deleted."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + timeout_s
+        # A phase depends on several keys, so this polls.
         while (entry := await self.get(job.namespace, job.name)) and not until(entry) and clock() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         return entry

@@ -2,8 +2,8 @@
 
 Rights are about keys, also in hashed namespaces. A range must lie within one granted prefix.
 
-Whoever writes a job borrows the rights of a worker. So the keys of a namespace's jobs are written by its
-administrators, and by nobody else, whatever a role says.
+A job runs with the rights of a worker. So only the administrators of a namespace may write the keys of its
+jobs. No role can grant that to others.
 """
 
 from __future__ import annotations

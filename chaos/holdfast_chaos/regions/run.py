@@ -1,4 +1,4 @@
-"""The operator's steps, as in docs/operations/regions.md. Each is told, and each command is shown.
+"""The operator's steps, as in docs/operations/regions.md. Prints each step and its command.
 
 two regions -> a mirror -> load -> the first region is lost -> promote -> users change over
 -> the first region returns -> reverse -> planned promotion -> users change back
@@ -163,7 +163,7 @@ class _Operator:
         await self._command(self._us, f"mirror promote {NAMESPACE}")
         await in_us.put("promoted", "yes")
         seen.promotion_s = (now_ms() - began_ms) / 1000
-        # It is safe to repeat, and tells the same.
+        # A repeat is safe, and gives the same answer.
         output = await self._command(self._us, f"mirror promote {NAMESPACE} -o json", is_shown=False)
         seen.complete_until_ms = until_ms = json.loads(output)[0]["complete_until_ms"]
         seen.promoted = await self._users.content(in_us)

@@ -101,6 +101,7 @@ class Database:
 
     def rows(self) -> dict[str, str]:
         """The whole table."""
+        # TABLE is a constant.
         return {key: value.strip() for key, value in self._query(f"SELECT * FROM {TABLE}")}  # noqa: S608
 
     def progress(self) -> int:

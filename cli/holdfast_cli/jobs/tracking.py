@@ -27,7 +27,7 @@ from holdfast_cli.server import dev_worker
 
 START_S: Final = 30.0
 NOTICE_S: Final = 2.5
-"""In which a worker notices a new destination, and says so."""
+"""The time that a worker needs to load and announce a new destination."""
 
 
 def destination_name(options: Options, given: str, kind: str) -> str:
@@ -60,7 +60,7 @@ async def find(jobs: Jobs, name: str, *, kind: str = "") -> Entry:
 
 
 async def started(jobs: Jobs, job: Job) -> Entry:
-    """Waits until the job works, and says on stderr why if it does not. `phase` of the result tells which."""
+    """Waits for the job to start, and returns its entry. If it does not run, prints the cause to stderr."""
     entry = await settled(jobs, job)
     if entry.phase not in {"running", "done"}:
         problem = await problem_of(jobs, entry)
@@ -69,7 +69,7 @@ async def started(jobs: Jobs, job: Job) -> Entry:
 
 
 async def settled(jobs: Jobs, job: Job) -> Entry:
-    """The job once a worker has tried it, or none can, or after START_S."""
+    """Waits up to START_S until a worker has tried the job, or it is clear that none can."""
     clock = asyncio.get_running_loop().time
     deadline = clock() + START_S
     while True:
@@ -103,6 +103,7 @@ def explain(entry: Entry, workers: Sequence[Worker]) -> str:
 
 def fields_of(entry: Entry, problem: str) -> dict[str, Any]:
     """The job as JSON output."""
+    # msgspec declares no type for the result, which is a dict.
     return msgspec.to_builtins(entry.job) | {  # type: ignore[no-any-return]
         "phase": entry.phase,
         "worker": entry.holder or None,

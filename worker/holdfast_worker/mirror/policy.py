@@ -19,6 +19,7 @@ def differences(source: Namespace, mirror: Namespace) -> dict[str, Any]:
         changes["eviction_policy"] = source.eviction_policy or "clock"
     if source.limits != mirror.limits:
         own = [field.name for field, _ in mirror.limits.ListFields()]
+        # The stubs accept only literal names of fields.
         dropped = [name for name in own if not source.limits.HasField(name)]  # type: ignore[arg-type]
         changes |= {"limits": source.limits, "drop_limits": dropped}
     return changes

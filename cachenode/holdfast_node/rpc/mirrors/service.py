@@ -76,6 +76,7 @@ class MirrorsService:
         self, steps: Steps, step: Step, span: KeyRange, request: pb.MirrorsApplyRequest
     ) -> pb.MirrorsApplyResponse:
         results, size, following = [], 0, b""
+        # The last `following` is used after the loop.
         async for result, following in steps.in_order(step, span, request.page.changes[:]):  # noqa: B007
             results.append(result)
             if (size := size + result.ByteSize()) >= limits.SCAN_BYTES_MAX or result.next:

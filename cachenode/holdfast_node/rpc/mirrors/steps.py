@@ -1,4 +1,4 @@
-"""Takes a step of a mirror to all shards of a range, however they are split or merged meanwhile."""
+"""Sends a step of a mirror to all shards of a range. It follows concurrent splits and merges."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class Steps:
 
 
 def _fitting(changes: Sequence[pb.Change]) -> int:
-    """How many of the changes one operation holds: at least one, if there is any."""
+    """The number of changes that fit into one operation. The first always fits."""
     size = 0
     for count, change in enumerate(changes):
         size += change.ByteSize() + CHANGE_OVERHEAD_BYTES
