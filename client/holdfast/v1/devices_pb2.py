@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/devices.proto\x12\x0bholdfast.v1\"\xce\x01\n\x14\x44\x65vicesUpdateRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x0f\n\x07\x64\x65sired\x18\x03 \x01(\t\x12\x10\n\x08reported\x18\x04 \x01(\t\x12\x0e\n\x06labels\x18\x05 \x01(\t\x12\x0f\n\x07replace\x18\x06 \x01(\x08\x12\x18\n\x0bif_revision\x18\x07 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x08 \x01(\t\x12\x11\n\twaited_ms\x18\t \x01(\rB\x0e\n\x0c_if_revision\")\n\x15\x44\x65vicesUpdateResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"6\n\x11\x44\x65vicesGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\"S\n\x12\x44\x65vicesGetResponse\x12-\n\x08\x64ocument\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.DeviceDocument\x12\x0e\n\x06\x61ge_ms\x18\x02 \x01(\r\"\xdc\x01\n\x0e\x44\x65viceDocument\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12+\n\x07\x64\x65sired\x18\x02 \x01(\x0b\x32\x1a.holdfast.v1.DeviceSection\x12,\n\x08reported\x18\x03 \x01(\x0b\x32\x1a.holdfast.v1.DeviceSection\x12*\n\x06labels\x18\x04 \x01(\x0b\x32\x1a.holdfast.v1.DeviceSection\x12\r\n\x05\x64\x65lta\x18\x05 \x01(\t\x12\x12\n\ncreated_ms\x18\x06 \x01(\x04\x12\x10\n\x08heard_ms\x18\x07 \x01(\x04\"h\n\rDeviceSection\x12\x0c\n\x04json\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\r\n\x05point\x18\x03 \x01(\t\x12(\n\x06\x66ields\x18\x04 \x03(\x0b\x32\x18.holdfast.v1.DeviceField\">\n\x0b\x44\x65viceField\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x0f\n\x07time_ms\x18\x03 \x01(\x04\"\xe4\x01\n\x12\x44\x65vicesListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12;\n\x06labels\x18\x03 \x03(\x0b\x32+.holdfast.v1.DevicesListRequest.LabelsEntry\x12\x0f\n\x07\x64iffers\x18\x04 \x01(\x08\x12\x11\n\tsilent_ms\x18\x05 \x01(\x04\x12\r\n\x05limit\x18\x06 \x01(\r\x12\x0c\n\x04page\x18\x07 \x01(\x0c\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"c\n\x13\x44\x65vicesListResponse\x12.\n\tdocuments\x18\x01 \x03(\x0b\x32\x1b.holdfast.v1.DeviceDocument\x12\x0c\n\x04next\x18\x02 \x01(\x0c\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\r\"\x90\x01\n\x12\x44\x65vicesSyncRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\r\n\x05since\x18\x03 \x01(\t\x12\x10\n\x08reported\x18\x04 \x01(\t\x12\x0f\n\x07replace\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\t\x12\x11\n\twaited_ms\x18\x07 \x01(\r\"e\n\x13\x44\x65vicesSyncResponse\x12\r\n\x05patch\x18\x01 \x01(\t\x12\r\n\x05point\x18\x02 \x01(\t\x12\x0c\n\x04\x66ull\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\r\"X\n\x13\x44\x65vicesWatchRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\r\n\x05since\x18\x03 \x01(\t\x12\x0f\n\x07section\x18\x04 \x01(\t\"c\n\x14\x44\x65vicesWatchResponse\x12\r\n\x05patch\x18\x01 \x01(\t\x12\r\n\x05point\x18\x02 \x01(\t\x12\x0c\n\x04\x66ull\x18\x03 \x01(\x08\x12\x0f\n\x07missing\x18\x04 \x01(\x08\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\r\"w\n\x14\x44\x65vicesDeleteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x18\n\x0bif_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x42\x0e\n\x0c_if_revision\"(\n\x15\x44\x65vicesDeleteResponse\x12\x0f\n\x07\x64\x65leted\x18\x01 \x01(\x08\",\n\x17\x44\x65vicesGetSchemaRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\"*\n\x18\x44\x65vicesGetSchemaResponse\x12\x0e\n\x06schema\x18\x01 \x01(\t\"<\n\x17\x44\x65vicesSetSchemaRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06schema\x18\x02 \x01(\t\"\x1a\n\x18\x44\x65vicesSetSchemaResponse2\x8d\x05\n\x07\x44\x65vices\x12O\n\x06Update\x12!.holdfast.v1.DevicesUpdateRequest\x1a\".holdfast.v1.DevicesUpdateResponse\x12\x46\n\x03Get\x12\x1e.holdfast.v1.DevicesGetRequest\x1a\x1f.holdfast.v1.DevicesGetResponse\x12I\n\x04List\x12\x1f.holdfast.v1.DevicesListRequest\x1a .holdfast.v1.DevicesListResponse\x12I\n\x04Sync\x12\x1f.holdfast.v1.DevicesSyncRequest\x1a .holdfast.v1.DevicesSyncResponse\x12N\n\x05Watch\x12 .holdfast.v1.DevicesWatchRequest\x1a!.holdfast.v1.DevicesWatchResponse0\x01\x12O\n\x06\x44\x65lete\x12!.holdfast.v1.DevicesDeleteRequest\x1a\".holdfast.v1.DevicesDeleteResponse\x12X\n\tGetSchema\x12$.holdfast.v1.DevicesGetSchemaRequest\x1a%.holdfast.v1.DevicesGetSchemaResponse\x12X\n\tSetSchema\x12$.holdfast.v1.DevicesSetSchemaRequest\x1a%.holdfast.v1.DevicesSetSchemaResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/devices.proto\x12\x0bholdfast.v1\"\xce\x01\n\x14\x44\x65vicesUpdateRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x0f\n\x07\x64\x65sired\x18\x03 \x01(\t\x12\x10\n\x08reported\x18\x04 \x01(\t\x12\x0e\n\x06labels\x18\x05 \x01(\t\x12\x0f\n\x07replace\x18\x06 \x01(\x08\x12\x18\n\x0bif_revision\x18\x07 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x08 \x01(\t\x12\x11\n\twaited_ms\x18\t \x01(\rB\x0e\n\x0c_if_revision\")\n\x15\x44\x65vicesUpdateResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"6\n\x11\x44\x65vicesGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\"S\n\x12\x44\x65vicesGetResponse\x12-\n\x08\x64ocument\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.DeviceDocument\x12\x0e\n\x06\x61ge_ms\x18\x02 \x01(\r\"\xdc\x01\n\x0e\x44\x65viceDocument\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12+\n\x07\x64\x65sired\x18\x02 \x01(\x0b\x32\x1a.holdfast.v1.DeviceSection\x12,\n\x08reported\x18\x03 \x01(\x0b\x32\x1a.holdfast.v1.DeviceSection\x12*\n\x06labels\x18\x04 \x01(\x0b\x32\x1a.holdfast.v1.DeviceSection\x12\r\n\x05\x64\x65lta\x18\x05 \x01(\t\x12\x12\n\ncreated_ms\x18\x06 \x01(\x04\x12\x10\n\x08heard_ms\x18\x07 \x01(\x04\"h\n\rDeviceSection\x12\x0c\n\x04json\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\r\n\x05point\x18\x03 \x01(\t\x12(\n\x06\x66ields\x18\x04 \x03(\x0b\x32\x18.holdfast.v1.DeviceField\">\n\x0b\x44\x65viceField\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x0f\n\x07time_ms\x18\x03 \x01(\x04\"\xbd\x01\n\x0f\x44\x65viceSelection\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x38\n\x06labels\x18\x02 \x03(\x0b\x32(.holdfast.v1.DeviceSelection.LabelsEntry\x12\r\n\x05where\x18\x03 \x03(\t\x12\x0f\n\x07\x64iffers\x18\x04 \x01(\x08\x12\x11\n\tsilent_ms\x18\x05 \x01(\x04\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe4\x01\n\x12\x44\x65vicesListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12;\n\x06labels\x18\x03 \x03(\x0b\x32+.holdfast.v1.DevicesListRequest.LabelsEntry\x12\x0f\n\x07\x64iffers\x18\x04 \x01(\x08\x12\x11\n\tsilent_ms\x18\x05 \x01(\x04\x12\r\n\x05limit\x18\x06 \x01(\r\x12\x0c\n\x04page\x18\x07 \x01(\x0c\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"c\n\x13\x44\x65vicesListResponse\x12.\n\tdocuments\x18\x01 \x03(\x0b\x32\x1b.holdfast.v1.DeviceDocument\x12\x0c\n\x04next\x18\x02 \x01(\x0c\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\r\"\x90\x01\n\x12\x44\x65vicesSyncRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\r\n\x05since\x18\x03 \x01(\t\x12\x10\n\x08reported\x18\x04 \x01(\t\x12\x0f\n\x07replace\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\t\x12\x11\n\twaited_ms\x18\x07 \x01(\r\"e\n\x13\x44\x65vicesSyncResponse\x12\r\n\x05patch\x18\x01 \x01(\t\x12\r\n\x05point\x18\x02 \x01(\t\x12\x0c\n\x04\x66ull\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\r\"X\n\x13\x44\x65vicesWatchRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\r\n\x05since\x18\x03 \x01(\t\x12\x0f\n\x07section\x18\x04 \x01(\t\"c\n\x14\x44\x65vicesWatchResponse\x12\r\n\x05patch\x18\x01 \x01(\t\x12\r\n\x05point\x18\x02 \x01(\t\x12\x0c\n\x04\x66ull\x18\x03 \x01(\x08\x12\x0f\n\x07missing\x18\x04 \x01(\x08\x12\x0e\n\x06\x61ge_ms\x18\x05 \x01(\r\"w\n\x14\x44\x65vicesDeleteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x18\n\x0bif_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x42\x0e\n\x0c_if_revision\"(\n\x15\x44\x65vicesDeleteResponse\x12\x0f\n\x07\x64\x65leted\x18\x01 \x01(\x08\",\n\x17\x44\x65vicesGetSchemaRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\"*\n\x18\x44\x65vicesGetSchemaResponse\x12\x0e\n\x06schema\x18\x01 \x01(\t\"<\n\x17\x44\x65vicesSetSchemaRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0e\n\x06schema\x18\x02 \x01(\t\"\x1a\n\x18\x44\x65vicesSetSchemaResponse2\x8d\x05\n\x07\x44\x65vices\x12O\n\x06Update\x12!.holdfast.v1.DevicesUpdateRequest\x1a\".holdfast.v1.DevicesUpdateResponse\x12\x46\n\x03Get\x12\x1e.holdfast.v1.DevicesGetRequest\x1a\x1f.holdfast.v1.DevicesGetResponse\x12I\n\x04List\x12\x1f.holdfast.v1.DevicesListRequest\x1a .holdfast.v1.DevicesListResponse\x12I\n\x04Sync\x12\x1f.holdfast.v1.DevicesSyncRequest\x1a .holdfast.v1.DevicesSyncResponse\x12N\n\x05Watch\x12 .holdfast.v1.DevicesWatchRequest\x1a!.holdfast.v1.DevicesWatchResponse0\x01\x12O\n\x06\x44\x65lete\x12!.holdfast.v1.DevicesDeleteRequest\x1a\".holdfast.v1.DevicesDeleteResponse\x12X\n\tGetSchema\x12$.holdfast.v1.DevicesGetSchemaRequest\x1a%.holdfast.v1.DevicesGetSchemaResponse\x12X\n\tSetSchema\x12$.holdfast.v1.DevicesSetSchemaRequest\x1a%.holdfast.v1.DevicesSetSchemaResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,6 +22,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.devices_pb2', _
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
+  _globals['_DEVICESELECTION_LABELSENTRY']._loaded_options = None
+  _globals['_DEVICESELECTION_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_DEVICESLISTREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_DEVICESLISTREQUEST_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_DEVICESUPDATEREQUEST']._serialized_start=43
@@ -38,32 +40,36 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DEVICESECTION']._serialized_end=762
   _globals['_DEVICEFIELD']._serialized_start=764
   _globals['_DEVICEFIELD']._serialized_end=826
-  _globals['_DEVICESLISTREQUEST']._serialized_start=829
-  _globals['_DEVICESLISTREQUEST']._serialized_end=1057
-  _globals['_DEVICESLISTREQUEST_LABELSENTRY']._serialized_start=1012
-  _globals['_DEVICESLISTREQUEST_LABELSENTRY']._serialized_end=1057
-  _globals['_DEVICESLISTRESPONSE']._serialized_start=1059
-  _globals['_DEVICESLISTRESPONSE']._serialized_end=1158
-  _globals['_DEVICESSYNCREQUEST']._serialized_start=1161
-  _globals['_DEVICESSYNCREQUEST']._serialized_end=1305
-  _globals['_DEVICESSYNCRESPONSE']._serialized_start=1307
-  _globals['_DEVICESSYNCRESPONSE']._serialized_end=1408
-  _globals['_DEVICESWATCHREQUEST']._serialized_start=1410
-  _globals['_DEVICESWATCHREQUEST']._serialized_end=1498
-  _globals['_DEVICESWATCHRESPONSE']._serialized_start=1500
-  _globals['_DEVICESWATCHRESPONSE']._serialized_end=1599
-  _globals['_DEVICESDELETEREQUEST']._serialized_start=1601
-  _globals['_DEVICESDELETEREQUEST']._serialized_end=1720
-  _globals['_DEVICESDELETERESPONSE']._serialized_start=1722
-  _globals['_DEVICESDELETERESPONSE']._serialized_end=1762
-  _globals['_DEVICESGETSCHEMAREQUEST']._serialized_start=1764
-  _globals['_DEVICESGETSCHEMAREQUEST']._serialized_end=1808
-  _globals['_DEVICESGETSCHEMARESPONSE']._serialized_start=1810
-  _globals['_DEVICESGETSCHEMARESPONSE']._serialized_end=1852
-  _globals['_DEVICESSETSCHEMAREQUEST']._serialized_start=1854
-  _globals['_DEVICESSETSCHEMAREQUEST']._serialized_end=1914
-  _globals['_DEVICESSETSCHEMARESPONSE']._serialized_start=1916
-  _globals['_DEVICESSETSCHEMARESPONSE']._serialized_end=1942
-  _globals['_DEVICES']._serialized_start=1945
-  _globals['_DEVICES']._serialized_end=2598
+  _globals['_DEVICESELECTION']._serialized_start=829
+  _globals['_DEVICESELECTION']._serialized_end=1018
+  _globals['_DEVICESELECTION_LABELSENTRY']._serialized_start=973
+  _globals['_DEVICESELECTION_LABELSENTRY']._serialized_end=1018
+  _globals['_DEVICESLISTREQUEST']._serialized_start=1021
+  _globals['_DEVICESLISTREQUEST']._serialized_end=1249
+  _globals['_DEVICESLISTREQUEST_LABELSENTRY']._serialized_start=973
+  _globals['_DEVICESLISTREQUEST_LABELSENTRY']._serialized_end=1018
+  _globals['_DEVICESLISTRESPONSE']._serialized_start=1251
+  _globals['_DEVICESLISTRESPONSE']._serialized_end=1350
+  _globals['_DEVICESSYNCREQUEST']._serialized_start=1353
+  _globals['_DEVICESSYNCREQUEST']._serialized_end=1497
+  _globals['_DEVICESSYNCRESPONSE']._serialized_start=1499
+  _globals['_DEVICESSYNCRESPONSE']._serialized_end=1600
+  _globals['_DEVICESWATCHREQUEST']._serialized_start=1602
+  _globals['_DEVICESWATCHREQUEST']._serialized_end=1690
+  _globals['_DEVICESWATCHRESPONSE']._serialized_start=1692
+  _globals['_DEVICESWATCHRESPONSE']._serialized_end=1791
+  _globals['_DEVICESDELETEREQUEST']._serialized_start=1793
+  _globals['_DEVICESDELETEREQUEST']._serialized_end=1912
+  _globals['_DEVICESDELETERESPONSE']._serialized_start=1914
+  _globals['_DEVICESDELETERESPONSE']._serialized_end=1954
+  _globals['_DEVICESGETSCHEMAREQUEST']._serialized_start=1956
+  _globals['_DEVICESGETSCHEMAREQUEST']._serialized_end=2000
+  _globals['_DEVICESGETSCHEMARESPONSE']._serialized_start=2002
+  _globals['_DEVICESGETSCHEMARESPONSE']._serialized_end=2044
+  _globals['_DEVICESSETSCHEMAREQUEST']._serialized_start=2046
+  _globals['_DEVICESSETSCHEMAREQUEST']._serialized_end=2106
+  _globals['_DEVICESSETSCHEMARESPONSE']._serialized_start=2108
+  _globals['_DEVICESSETSCHEMARESPONSE']._serialized_end=2134
+  _globals['_DEVICES']._serialized_start=2137
+  _globals['_DEVICES']._serialized_end=2790
 # @@protoc_insertion_point(module_scope)

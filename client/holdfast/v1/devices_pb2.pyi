@@ -246,6 +246,75 @@ class DeviceField(_message.Message):
 Global___DeviceField: _TypeAlias = DeviceField  # noqa: Y015
 
 @_typing.final
+class DeviceSelection(_message.Message):
+    """Devices for which all of this holds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    WHERE_FIELD_NUMBER: _builtins.int
+    DIFFERS_FIELD_NUMBER: _builtins.int
+    SILENT_MS_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    """Of the device's name."""
+    differs: _builtins.bool
+    """The delta is not empty."""
+    silent_ms: _builtins.int
+    """Not heard for at least so long, or never. A device may show 30 s late."""
+    @_builtins.property
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def where(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """At most 16 conditions of 1024 bytes, each PATH OPERATOR VALUE, such as "reported/firmware < 1.2".
+
+        PATH is desired, reported, labels or delta, and then names or indexes after slashes. VALUE is JSON or a word.
+          = !=       The same value, or not. A VALUE without quotes also finds the same text. null: the field is missing.
+          < <= > >=  Numbers are ordered as numbers, and texts such as "1.10" or "v2.0.1-rc1" as versions. Two other texts
+                     are ordered by character, but their runs of digits as numbers.
+          has        The array has this element.
+          in         VALUE is an array, which has the field's value.
+        A device does not match if its field is missing or cannot be compared with VALUE.
+        """
+
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        where: _abc.Iterable[_builtins.str] | None = ...,
+        differs: _builtins.bool = ...,
+        silent_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["differs", b"differs", "labels", b"labels", "prefix", b"prefix", "silent_ms", b"silent_ms", "where", b"where"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceSelection: _TypeAlias = DeviceSelection  # noqa: Y015
+
+@_typing.final
 class DevicesListRequest(_message.Message):
     """All given conditions must hold."""
 

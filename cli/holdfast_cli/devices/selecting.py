@@ -1,0 +1,46 @@
+"""The options by which commands select devices."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+import click
+
+from holdfast_cli.devices import assignments
+from holdfast_cli.parameters import LABEL, SECONDS
+
+_OPTIONS = (
+    click.option("--prefix", default="", help="Only names that start with this."),
+    click.option(
+        "--label", "labels", type=LABEL, multiple=True, help="Only with this label. May be repeated."
+    ),
+    click.option(
+        "--where",
+        metavar="CONDITION",
+        multiple=True,
+        help="Only where this holds, such as 'reported/firmware<1.2'. May be repeated.",
+    ),
+    click.option("--differs", is_flag=True, help="Only those that have not reported all desired values."),
+    click.option("--silent-for", type=SECONDS, help="Only those not heard for so long, such as 10m."),
+)
+
+
+def selection_options(function: Any) -> Any:
+    """Gives the command `selection`: keyword arguments for `Devices.list` and `selection_of`."""
+
+    @functools.wraps(function)
+    def command(
+        *arguments: Any, prefix: str, labels: tuple[tuple[str, str], ...], where: tuple[str, ...],
+        differs: bool, silent_for: float | None, **others: Any,
+    ) -> Any:  # fmt: skip
+        selection = {
+            "prefix": prefix,
+            "labels": assignments.labels_of(labels),
+            "where": list(where),
+            "differs": differs,
+            "silent_for": silent_for or 0,
+        }
+        return function(*arguments, selection=selection, **others)
+
+    return functools.reduce(lambda inner, option: option(inner), reversed(_OPTIONS), command)

@@ -1,0 +1,184 @@
+"""Conditions on the fields of a document, such as `reported/firmware<1.2`. devices.proto has their rules.
+
+Invariant: a value is never put into an order that it does not have. It gets a `Doubt` instead.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+import operator
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from holdfast._shared.documents import patches
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.errors import HoldfastError
+
+ROOTS: Final = ("desired", "reported", "labels", "delta")
+BYTES_MAX: Final = 1024
+ORDERED_CHARS_MAX: Final = 128
+"""A longer text has no order, which limits the work for one value."""
+
+_ORDERS: Final[dict[str, Callable[[Any, Any], bool]]] = {
+    "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
+}  # fmt: skip
+_CONDITION: Final = re.compile(
+    r'("(?:[^"\\]|\\.)*"|[^\s"<>=!]+)(?:\s*(<=|>=|!=|==|<|>|=)|\s+(has|in)(?=[\s"\[]))\s*(.*)', re.DOTALL
+)
+_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+_WORD: Final = re.compile(r"[^\s\"'`<>=!~^&|,;*?()]+")
+_VERSION: Final = re.compile(r"[vV]?([0-9]+$|[0-9]+(?:\.[0-9]+)+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.-]+)?")
+_DIGITS: Final = re.compile("([0-9]+)")
+
+
+class Doubt(enum.Enum):
+    """Why a condition could not judge a value. The device does not match."""
+
+    MISSING = "missing"
+    INCOMPARABLE = "incomparable"
+
+
+def path_of(text: str, field: str) -> patches.Path:
+    """Parses a path that begins with its section. Raises INVALID for `field`."""
+    if len(text.encode()) > BYTES_MAX:
+        raise invalid(field, f"a path has at most {BYTES_MAX} bytes")
+    shown = patches.printable(text[:80])
+    if text.startswith('"'):
+        text = _json(text, field)
+    elif re.search(r"[\[\]*,]", text):
+        raise invalid(
+            field, f"{shown}: name one field, as in reported/leds/0. Put an unusual path in double quotes"
+        )
+    path = tuple(name.replace("~1", "/").replace("~0", "~") for name in text.removeprefix("/").split("/"))
+    if path[0] not in ROOTS or len(path) < 2 or (path[-1] == "" and not shown.startswith('"')):
+        names = [name for name in re.split("[./]", shown) if name not in ("", "state", "properties")]
+        guess = "/".join(names if names[1:] and names[0] in ROOTS else ["reported", *(names[-1:] or "x")])
+        raise invalid(
+            field,
+            f"{shown or 'the path'} must be desired, reported, labels or delta, and then names after slashes,"
+            f" such as {guess if names and names[-1] not in ROOTS else 'reported/firmware'}",
+        )
+    return path
+
+
+def value_at(found: Any, names: patches.Path) -> Any:
+    """What these names lead to in a section. None: nothing."""
+    for name in names:
+        if type(found) is dict:
+            found = found.get(name)
+        elif type(found) is list and name.isascii() and name.isdigit() and int(name) < len(found):
+            found = found[int(name)]
+        else:
+            return None
+    return found
+
+
+def _json(text: str, field: str) -> Any:
+    try:
+        json.loads(text)
+        return patches.parsed(f'{{"value":{text}}}', field)["value"]
+    except (ValueError, RecursionError, HoldfastError):
+        raise invalid(
+            field, f"{patches.printable(text[:80])} is not one JSON value. Give each condition by itself"
+        ) from None
+
+
+def _natural(text: str) -> tuple[Any, ...]:
+    """Sorts runs of digits as numbers, so that rc9 comes before rc10."""
+    return tuple(int(part) if at % 2 else part for at, part in enumerate(_DIGITS.split(text)))
+
+
+def _version(text: str) -> tuple[Any, ...] | None:
+    """Sorts as versions do: 1.2-rc1, 1.2 and 1.2.0, 1.10. None: the text is no version."""
+    if not (found := _VERSION.fullmatch(text)):
+        return None
+    numbers = [int(part) for part in found[1].split(".")]
+    while numbers and not numbers[-1]:
+        numbers.pop()
+    return numbers, not found[2], _natural(found[2] or "")
+
+
+def _is_same(one: Any, other: Any) -> bool:
+    """As for the delta: 1 equals 1.0, but not true."""
+    return not patches.delta({"": one}, {"": other})
+
+
+class Condition:
+    """One parsed condition.
+
+    Attributes:
+        path: begins with one of ROOTS.
+    """
+
+    def __init__(self, text: str) -> None:
+        """Raises INVALID for the field `where`."""
+        if (size := len(text.encode())) > BYTES_MAX:
+            raise invalid("where", f"a condition has {size} bytes, at most {BYTES_MAX} are allowed")
+        self.text = text
+        if not (found := _CONDITION.fullmatch(text.strip())):
+            raise self._refusal(
+                "is not PATH, one of = != < <= > >= has in, and VALUE, such as reported/firmware<1.2"
+            )
+        self.path = path_of(found[1], "where")
+        self._operator = "=" if found[2] == "==" else found[2] or found[3]
+        self._value, self._word = self._literal(found[4])
+        if self._operator == "in" and type(self._value) is not list:
+            raise self._refusal('needs a JSON array after `in`, such as ["eco","off"]')
+        if self._operator in _ORDERS:
+            if self._word is None or len(self._word) > ORDERED_CHARS_MAX:
+                raise self._refusal(f"only numbers and texts of {ORDERED_CHARS_MAX} characters have an order")
+            self._version, self._natural = _version(self._word), _natural(self._word)
+
+    def _refusal(self, text: str) -> HoldfastError:
+        return invalid("where", f"{self.text[:80]!r} {text}")
+
+    def _literal(self, text: str) -> tuple[Any, str | None]:
+        """The value, and the text that it also stands for. So 1.2 finds both 1.2 and "1.2"."""
+        if _NUMBER.fullmatch(text):
+            return _json(text, "where"), text
+        if text in ("true", "false", "null") or text.startswith(('"', "[", "{")):
+            value = _json(text, "where")
+            return value, value if type(value) is str else None
+        if text in ("True", "False", "None") or not _WORD.fullmatch(text):
+            raise self._refusal(
+                "needs one value: a number, true, false, null, a word, or text in double quotes."
+                " There are no patterns, and each condition is given by itself"
+            )
+        return text, text
+
+    def judge(self, value: Any) -> bool | Doubt:
+        """Whether the value meets the condition. None: the field is missing."""
+        kind, wanted = self._operator, self._value
+        if value is None and wanted is not None and not (kind == "in" and None in wanted):
+            return Doubt.MISSING
+        if kind == "in":
+            return any(_is_same(each, value) for each in wanted)
+        if kind in _ORDERS:
+            return self._in_order(value)
+        if kind == "has":
+            return any(map(self._equals, value)) if type(value) is list else Doubt.INCOMPARABLE
+        if type(value) in (list, dict) and type(wanted) not in (type(value), type(None)):
+            return Doubt.INCOMPARABLE
+        return self._equals(value) == (kind == "=")
+
+    def _equals(self, value: Any) -> bool:
+        if type(value) is str:  # labels are texts, so true finds "true" too
+            return value == (patches.dumps(self._value) if type(self._value) is bool else self._word)
+        return _is_same(self._value, value)
+
+    def _in_order(self, value: Any) -> bool | Doubt:
+        holds, is_number = _ORDERS[self._operator], type(self._value) in (int, float)
+        if type(value) in (int, float) and is_number:
+            return holds(value, self._value)
+        if type(value) is int:
+            value = str(value)  # 2 is a version. The number 1.1 is none, because it may have been 1.10.
+        if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
+            return Doubt.INCOMPARABLE
+        version = _version(value)
+        if version is not None and self._version is not None:
+            return holds(version, self._version)
+        if version is None and self._version is None and not is_number:
+            return holds(_natural(value), self._natural)
+        return Doubt.INCOMPARABLE
