@@ -3,7 +3,7 @@
 from holdfast._shared.documents.section import Stamp
 from holdfast.devices._blocking import BlockingDevices, BlockingDeviceWatch
 from holdfast.devices._client import Devices, DeviceWatch
-from holdfast.devices._results import Changes, Device, Section
+from holdfast.devices._results import Changes, Device, Section, Updated
 
 __all__ = [
     "BlockingDeviceWatch",
@@ -14,4 +14,5 @@ __all__ = [
     "Devices",
     "Section",
     "Stamp",
+    "Updated",
 ]

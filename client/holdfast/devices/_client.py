@@ -6,7 +6,7 @@ import asyncio
 import json
 import secrets
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
@@ -15,7 +15,7 @@ from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision
-from holdfast.devices._results import Changes, Device, changes_of, device_of
+from holdfast.devices._results import Changes, Device, Updated, changes_of, device_of, updated_of
 from holdfast.v1 import devices_pb2 as pb
 
 Patch = Mapping[str, Any]
@@ -98,25 +98,41 @@ class Devices:
         *,
         reported: Patch | None = None,
         labels: Mapping[str, str | None] | None = None,
-        replace: bool = False,
+        replace: bool | Sequence[str] = False,
+        resend: bool = False,
         if_revision: int | None = None,
+        if_version: int | None = None,
         timeout_s: float | None = None,
-    ) -> int:
-        """Patches the given sections, all or none, and returns their revision. Creates a missing document.
+    ) -> Updated:
+        """Patches the given sections, all or none, and says what has changed. Creates a missing document.
 
-        With `replace`, their other fields are deleted. With `if_revision`, ConditionFailedError is raised
-        unless that is their revision. The revision of several sections is the highest.
+        Args:
+            device: its name.
+            desired: a patch. A field that keeps its value is sent again if the device reports another.
+            reported: a patch.
+            labels: a patch.
+            replace: True deletes the other fields of these sections. A list such as ["desired/wifi"] does
+                that for these inner objects.
+            resend: the device gets all fields of `desired` again, whatever it reports.
+            if_revision: raises ConditionFailedError unless this is the highest revision of these sections.
+            if_version: the same for the document's version; 0: there must be no document.
+            timeout_s: for the call.
         """
+        paths = replace if isinstance(replace, list | tuple) else None
         request = pb.DevicesUpdateRequest(
             device=text(device, "device"),
             desired=_json(desired, "desired"),
             reported=_json(reported, "reported"),
             labels=_json(labels, "labels"),
-            replace=flag(replace, "replace"),
+            replace=paths is None and flag(replace, "replace"),
+            replace_paths=[text(path, "replace") for path in paths or ()],
+            resend=flag(resend, "resend"),
             if_revision=_revision(if_revision),
+            if_version=_version(if_version),
+            first_attempt=True,
             request_id=secrets.token_urlsafe(6),
         )
-        return int((await self._call("Update", request, timeout_s)).revision)
+        return updated_of(await self._call("Update", request, timeout_s))
 
     async def get(self, device: str, *, timeout_s: float | None = None) -> Device | None:
         """The document; None if there is none."""
@@ -143,6 +159,7 @@ class Devices:
             reported=_json(reported, "reported"),
             replace=flag(replace, "replace"),
             request_id="" if reported is None else secrets.token_urlsafe(6),
+            first_attempt=reported is not None,
         )
         return changes_of(await self._call("Sync", request, timeout_s))
 
@@ -239,6 +256,12 @@ def _point(given: object) -> str:
     if not isinstance(given, str | None):
         raise wrong_type("since", "`point` of earlier changes (str)", given)
     return text(given or "", "since")
+
+
+def _version(given: int | None) -> int | None:
+    if given is not None and checked_revision("if_version", given) >= 1 << 32:
+        raise invalid("if_version", f"must be the `version` of a document, not {given}")
+    return given
 
 
 def _revision(given: int | None) -> int | None:

@@ -28,11 +28,13 @@ class Section(dict[str, Any]):
 
 
 class _Aged:
-    """The age is no field, because programs may store or compare the fields that there are."""
+    """Age and version are no fields, because programs may store or compare the fields that there are."""
 
     age_ms: int = 0
+    version: int = 0
 
-    def _aged(self, age_ms: int) -> Self:
+    def _aged(self, age_ms: int, version: int = 0) -> Self:
+        object.__setattr__(self, "version", version)
         if age_ms:
             object.__setattr__(self, "age_ms", age_ms)
         return self
@@ -46,6 +48,7 @@ class Device(_Aged):
         labels: empty if the caller is the device itself.
         delta: the desired fields that are not reported with the same value.
         heard_ms: its last sync or report, up to 30 s early. None: never.
+        version: rises by 1 with each change, and leaps after a restore or a copy. For `if_version`.
         age_ms: from a mirror: how old the document may be. 0: it is from the primary.
     """
 
@@ -67,6 +70,7 @@ class Changes(_Aged):
         point: the next `since`. Store it together with the settings.
         full: `patch` is the whole section, and all other settings are gone.
         missing: in a watch: there is no document.
+        version: of the document; 0 if nothing was missed.
         age_ms: from a mirror: how old the changes may be. 0: they are from the primary.
     """
 
@@ -85,10 +89,36 @@ class Changes(_Aged):
         return self.full or bool(self.patch)
 
 
+class Updated(int):
+    """What an update has done. As a number, it is the revision of the given sections.
+
+    Attributes:
+        version: of the document afterwards.
+        created: there was no document.
+        changed: by section, a patch of the fields that got another value or were deleted. Sections without
+            a change are left out. None: not known, because the answer to the first attempt was lost, or the
+            node is of an earlier release.
+        resent: the desired fields that kept their value and are sent again.
+    """
+
+    version: int
+    created: bool
+    changed: dict[str, dict[str, Any]] | None
+    resent: dict[str, Any]
+
+
+def updated_of(message: Any) -> Updated:
+    found = Updated(message.revision)
+    patched = {field.name: json.loads(text) for field, text in message.changes.ListFields()}
+    found.version, found.created, found.resent = message.version, message.created, patched.pop("resent", {})
+    found.changed = patched if message.HasField("changes") else None
+    return found
+
+
 def changes_of(message: Any) -> Changes:
     is_missing = getattr(message, "missing", False)
     changes = Changes(json.loads(message.patch or "{}"), message.point, message.full, is_missing)
-    return changes._aged(message.age_ms)
+    return changes._aged(message.age_ms, message.version)
 
 
 def device_of(message: Any, age_ms: int) -> Device:
@@ -101,7 +131,7 @@ def device_of(message: Any, age_ms: int) -> Device:
         json.loads(message.delta),
         message.created_ms,
         message.heard_ms or None,
-    )._aged(age_ms)
+    )._aged(age_ms, message.version)
 
 
 def _section(message: Any) -> Section:

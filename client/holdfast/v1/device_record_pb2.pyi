@@ -107,10 +107,15 @@ class DeviceRecord(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     RECEIPTS_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     home: _builtins.int
     """Namespace.home of the namespace that wrote it. In any other, its revisions mean nothing."""
+    version: _builtins.int
+    """See DeviceDocument. 0: it was written below feature level 4.
+    9 to 12 are for places and the order of reports.
+    """
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -131,10 +136,11 @@ class DeviceRecord(_message.Message):
         labels: Global___DeviceRecord.Section | None = ...,
         receipts: _abc.Iterable[Global___DeviceRecord.Receipt] | None = ...,
         home: _builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "home", b"home", "labels", b"labels", "receipts", b"receipts", "reported", b"reported"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "home", b"home", "labels", b"labels", "receipts", b"receipts", "reported", b"reported", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -31,6 +32,12 @@ class DevicesUpdateRequest(_message.Message):
     IF_REVISION_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     WAITED_MS_FIELD_NUMBER: _builtins.int
+    FIRST_ATTEMPT_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    RESEND_FIELD_NUMBER: _builtins.int
+    REPLACE_PATHS_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    WITH_DOCUMENTS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     desired: _builtins.str
@@ -49,6 +56,30 @@ class DevicesUpdateRequest(_message.Message):
     """In a repeat after an unknown outcome: the time since the first attempt. If that one may be forgotten, the answer is
     TOO_LATE with outcome UNKNOWN.
     """
+    first_attempt: _builtins.bool
+    """This is no repeat, and repeats will have `waited_ms`. It saves a write if the patches change nothing."""
+    if_version: _builtins.int
+    """The following need feature level 4. Nodes of earlier releases ignore them.
+
+    The document's version must be this; 0: there is no document. Otherwise CONDITION_FAILED, whose `revision` is the
+    version.
+    """
+    resend: _builtins.bool
+    """Devices get all desired fields of the patch again, also those that keep their value. Without it, such a field is
+    sent again only if the device reports another value.
+    """
+    sequence: _builtins.int
+    """Orders the reports of a device: its clock, or a counter. A report whose number is below that of one from the last
+    10 minutes is late, and gets CONDITION_FAILED, whose `revision` is the higher number. 0: no order.
+    """
+    with_documents: _builtins.bool
+    """Answer with `previous` and `current`."""
+    @_builtins.property
+    def replace_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Inner objects of the patches that replace the stored ones instead of being merged, such as "desired/net/wifi": a
+        section and a JSON Pointer. At most 1000.
+        """
+
     def __init__(
         self,
         *,
@@ -61,14 +92,25 @@ class DevicesUpdateRequest(_message.Message):
         if_revision: _builtins.int | None = ...,
         request_id: _builtins.str = ...,
         waited_ms: _builtins.int = ...,
+        first_attempt: _builtins.bool = ...,
+        if_version: _builtins.int | None = ...,
+        resend: _builtins.bool = ...,
+        replace_paths: _abc.Iterable[_builtins.str] | None = ...,
+        sequence: _builtins.int = ...,
+        with_documents: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "desired", b"desired", "device", b"device", "if_revision", b"if_revision", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "reported", b"reported", "request_id", b"request_id", "waited_ms", b"waited_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "waited_ms", b"waited_ms", "with_documents", b"with_documents"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__if_revision) -> _WhichOneofReturnType__if_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
 
 Global___DevicesUpdateRequest: _TypeAlias = DevicesUpdateRequest  # noqa: Y015
 
@@ -77,20 +119,174 @@ class DevicesUpdateResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REVISION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    REPEATED_FIELD_NUMBER: _builtins.int
+    PREVIOUS_FIELD_NUMBER: _builtins.int
+    CURRENT_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The highest revision of these sections afterwards. It stays the same if the patches change nothing."""
+    version: _builtins.int
+    """Of the document afterwards."""
+    created: _builtins.bool
+    """There was no document."""
+    repeated: _builtins.bool
+    """An earlier attempt with this `request_id` has taken effect. `revision` and `created` are those of its answer."""
+    @_builtins.property
+    def changes(self) -> Global___DeviceChanges:
+        """Absent: the node is of an earlier release, or this is a repeat."""
+
+    @_builtins.property
+    def previous(self) -> Global___DeviceDocument:
+        """With `with_documents`, as in Get. `previous` is absent if there was none, and in a repeat."""
+
+    @_builtins.property
+    def current(self) -> Global___DeviceDocument: ...
     def __init__(
         self,
         *,
         revision: _builtins.int = ...,
+        version: _builtins.int = ...,
+        created: _builtins.bool = ...,
+        changes: Global___DeviceChanges | None = ...,
+        repeated: _builtins.bool = ...,
+        previous: Global___DeviceDocument | None = ...,
+        current: Global___DeviceDocument | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "current", b"current", "previous", b"previous"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DevicesUpdateResponse: _TypeAlias = DevicesUpdateResponse  # noqa: Y015
+
+@_typing.final
+class DeviceChanges(_message.Message):
+    """What an update has done."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DESIRED_FIELD_NUMBER: _builtins.int
+    REPORTED_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    RESENT_FIELD_NUMBER: _builtins.int
+    desired: _builtins.str
+    """Patches with exactly the fields that got another value or were deleted. Empty: none."""
+    reported: _builtins.str
+    labels: _builtins.str
+    resent: _builtins.str
+    """A patch with the desired fields that kept their value and are sent again. Empty: none."""
+    def __init__(
+        self,
+        *,
+        desired: _builtins.str = ...,
+        reported: _builtins.str = ...,
+        labels: _builtins.str = ...,
+        resent: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired", b"desired", "labels", b"labels", "reported", b"reported", "resent", b"resent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceChanges: _TypeAlias = DeviceChanges  # noqa: Y015
+
+@_typing.final
+class DevicesImportRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
+    DOCUMENT_FIELD_NUMBER: _builtins.int
+    OVERWRITE_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    WAITED_MS_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    device: _builtins.str
+    overwrite: _builtins.bool
+    """Replace all sections of a document that exists. Its version never falls, and its points give a full sync.
+    Otherwise it stays as it is.
+    """
+    dry_run: _builtins.bool
+    """Check and answer, but store nothing."""
+    request_id: _builtins.str
+    """As in Update."""
+    waited_ms: _builtins.int
+    @_builtins.property
+    def document(self) -> Global___DeviceDocument:
+        """These count: `json` of each section, `path` and `time_ms` of its `fields`, and `version`. A time holds for all
+        fields at or below its path, and "" is the whole section. Other fields get the present time. Nulls are left out.
+        The version is at most 2^31 - 1; 0: 1.
+        """
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        device: _builtins.str = ...,
+        document: Global___DeviceDocument | None = ...,
+        overwrite: _builtins.bool = ...,
+        dry_run: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
+        waited_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "document", b"document", "dry_run", b"dry_run", "namespace", b"namespace", "overwrite", b"overwrite", "request_id", b"request_id", "waited_ms", b"waited_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesImportRequest: _TypeAlias = DevicesImportRequest  # noqa: Y015
+
+@_typing.final
+class DevicesImportResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Result:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _ResultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DevicesImportResponse._Result.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        RESULT_UNSPECIFIED: DevicesImportResponse._Result.ValueType  # 0
+        RESULT_CREATED: DevicesImportResponse._Result.ValueType  # 1
+        RESULT_REPLACED: DevicesImportResponse._Result.ValueType  # 2
+        RESULT_UNCHANGED: DevicesImportResponse._Result.ValueType  # 3
+        """It exists with the same values, and with `overwrite` its version is no lower."""
+        RESULT_KEPT: DevicesImportResponse._Result.ValueType  # 4
+        """It exists with other values, and `overwrite` is not set."""
+
+    class Result(_Result, metaclass=_ResultEnumTypeWrapper): ...
+    RESULT_UNSPECIFIED: DevicesImportResponse.Result.ValueType  # 0
+    RESULT_CREATED: DevicesImportResponse.Result.ValueType  # 1
+    RESULT_REPLACED: DevicesImportResponse.Result.ValueType  # 2
+    RESULT_UNCHANGED: DevicesImportResponse.Result.ValueType  # 3
+    """It exists with the same values, and with `overwrite` its version is no lower."""
+    RESULT_KEPT: DevicesImportResponse.Result.ValueType  # 4
+    """It exists with other values, and `overwrite` is not set."""
+
+    RESULT_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    result: Global___DevicesImportResponse.Result.ValueType
+    version: _builtins.int
+    """Of the document afterwards."""
+    def __init__(
+        self,
+        *,
+        result: Global___DevicesImportResponse.Result.ValueType = ...,
+        version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["result", b"result", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesImportResponse: _TypeAlias = DevicesImportResponse  # noqa: Y015
 
 @_typing.final
 class DevicesGetRequest(_message.Message):
@@ -151,12 +347,17 @@ class DeviceDocument(_message.Message):
     DELTA_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     delta: _builtins.str
     """A JSON object of the desired fields that are not reported with the same value. 1 and 1.0 are the same."""
     created_ms: _builtins.int
     heard_ms: _builtins.int
     """Its last Sync or report, up to 30 s early. 0: never."""
+    version: _builtins.int
+    """Starts at 1, and rises by 1 with each call that changes a section or sends a field again. It leaps ahead after a
+    restore, a recovery, a promotion or a copy. Below 2^31. 0: the cluster is below feature level 4.
+    """
     @_builtins.property
     def desired(self) -> Global___DeviceSection: ...
     @_builtins.property
@@ -175,10 +376,11 @@ class DeviceDocument(_message.Message):
         delta: _builtins.str = ...,
         created_ms: _builtins.int = ...,
         heard_ms: _builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -420,6 +622,8 @@ class DevicesSyncRequest(_message.Message):
     REPLACE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     WAITED_MS_FIELD_NUMBER: _builtins.int
+    FIRST_ATTEMPT_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     since: _builtins.str
@@ -430,6 +634,8 @@ class DevicesSyncRequest(_message.Message):
     """As in Update."""
     request_id: _builtins.str
     waited_ms: _builtins.int
+    first_attempt: _builtins.bool
+    sequence: _builtins.int
     def __init__(
         self,
         *,
@@ -440,10 +646,12 @@ class DevicesSyncRequest(_message.Message):
         replace: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         waited_ms: _builtins.int = ...,
+        first_attempt: _builtins.bool = ...,
+        sequence: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "namespace", b"namespace", "replace", b"replace", "reported", b"reported", "request_id", b"request_id", "since", b"since", "waited_ms", b"waited_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "first_attempt", b"first_attempt", "namespace", b"namespace", "replace", b"replace", "reported", b"reported", "request_id", b"request_id", "sequence", b"sequence", "since", b"since", "waited_ms", b"waited_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -458,6 +666,7 @@ class DevicesSyncResponse(_message.Message):
     FULL_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     patch: _builtins.str
     """A patch with exactly the desired fields that were set or deleted after `since`. Empty: none."""
     point: _builtins.str
@@ -468,6 +677,8 @@ class DevicesSyncResponse(_message.Message):
     """That of the request."""
     age_ms: _builtins.int
     """See Devices."""
+    version: _builtins.int
+    """Of the document, if there is a `patch`."""
     def __init__(
         self,
         *,
@@ -476,10 +687,11 @@ class DevicesSyncResponse(_message.Message):
         full: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         age_ms: _builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "patch", b"patch", "point", b"point", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "patch", b"patch", "point", b"point", "request_id", b"request_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -523,6 +735,7 @@ class DevicesWatchResponse(_message.Message):
     FULL_FIELD_NUMBER: _builtins.int
     MISSING_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     patch: _builtins.str
     """As in Sync, each since the response before."""
     point: _builtins.str
@@ -531,6 +744,8 @@ class DevicesWatchResponse(_message.Message):
     """There is no document, so the section counts as empty. The watch goes on."""
     age_ms: _builtins.int
     """See Devices."""
+    version: _builtins.int
+    """Of the document, if there is a `patch`."""
     def __init__(
         self,
         *,
@@ -539,10 +754,11 @@ class DevicesWatchResponse(_message.Message):
         full: _builtins.bool = ...,
         missing: _builtins.bool = ...,
         age_ms: _builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "missing", b"missing", "patch", b"patch", "point", b"point"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "missing", b"missing", "patch", b"patch", "point", b"point", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -556,12 +772,15 @@ class DevicesDeleteRequest(_message.Message):
     DEVICE_FIELD_NUMBER: _builtins.int
     IF_REVISION_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     if_revision: _builtins.int
     """The revision that `desired` must have."""
     created_ms: _builtins.int
     """Only the document that was created then. This makes the call safe to repeat. 0: any."""
+    if_version: _builtins.int
+    """As in Update."""
     def __init__(
         self,
         *,
@@ -569,14 +788,20 @@ class DevicesDeleteRequest(_message.Message):
         device: _builtins.str = ...,
         if_revision: _builtins.int | None = ...,
         created_ms: _builtins.int = ...,
+        if_version: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "if_version", b"if_version", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__if_revision) -> _WhichOneofReturnType__if_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
 
 Global___DevicesDeleteRequest: _TypeAlias = DevicesDeleteRequest  # noqa: Y015
 
@@ -585,16 +810,20 @@ class DevicesDeleteResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     DELETED_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     deleted: _builtins.bool
     """False: there was none."""
+    version: _builtins.int
+    """The last one of the document."""
     def __init__(
         self,
         *,
         deleted: _builtins.bool = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

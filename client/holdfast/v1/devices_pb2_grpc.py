@@ -81,6 +81,11 @@ class DevicesStub(object):
                 request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesDeleteRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesDeleteResponse.FromString,
                 _registered_method=True)
+        self.Import = channel.unary_unary(
+                '/holdfast.v1.Devices/Import',
+                request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesImportRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesImportResponse.FromString,
+                _registered_method=True)
         self.GetSchema = channel.unary_unary(
                 '/holdfast.v1.Devices/GetSchema',
                 request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesGetSchemaRequest.SerializeToString,
@@ -147,6 +152,13 @@ class DevicesServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Import(self, request, context):
+        """Stores a whole document from elsewhere. The device does not count as heard. Needs feature level 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetSchema(self, request, context):
         """The JSON Schema that `desired` must satisfy after each update. Setting it needs ADMIN on the namespace.
         """
@@ -192,6 +204,11 @@ def add_DevicesServicer_to_server(servicer, server):
                     servicer.Delete,
                     request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesDeleteRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesDeleteResponse.SerializeToString,
+            ),
+            'Import': grpc.unary_unary_rpc_method_handler(
+                    servicer.Import,
+                    request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesImportRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesImportResponse.SerializeToString,
             ),
             'GetSchema': grpc.unary_unary_rpc_method_handler(
                     servicer.GetSchema,
@@ -378,6 +395,33 @@ class Devices(object):
             '/holdfast.v1.Devices/Delete',
             holdfast_dot_v1_dot_devices__pb2.DevicesDeleteRequest.SerializeToString,
             holdfast_dot_v1_dot_devices__pb2.DevicesDeleteResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Import(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Devices/Import',
+            holdfast_dot_v1_dot_devices__pb2.DevicesImportRequest.SerializeToString,
+            holdfast_dot_v1_dot_devices__pb2.DevicesImportResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -54,6 +54,8 @@ class DevicesStub:
     Watch: _grpc.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]
     """What was missed, at once and even if it is nothing; then each change. Changes close together may come as one."""
     Delete: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesDeleteRequest, _devices_pb2.DevicesDeleteResponse]
+    Import: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesImportRequest, _devices_pb2.DevicesImportResponse]
+    """Stores a whole document from elsewhere. The device does not count as heard. Needs feature level 4."""
     GetSchema: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetSchemaRequest, _devices_pb2.DevicesGetSchemaResponse]
     """The JSON Schema that `desired` must satisfy after each update. Setting it needs ADMIN on the namespace."""
     SetSchema: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesSetSchemaRequest, _devices_pb2.DevicesSetSchemaResponse]
@@ -84,6 +86,8 @@ class DevicesAsyncStub(DevicesStub):
     Watch: _aio.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]  # type: ignore[assignment]
     """What was missed, at once and even if it is nothing; then each change. Changes close together may come as one."""
     Delete: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesDeleteRequest, _devices_pb2.DevicesDeleteResponse]  # type: ignore[assignment]
+    Import: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesImportRequest, _devices_pb2.DevicesImportResponse]  # type: ignore[assignment]
+    """Stores a whole document from elsewhere. The device does not count as heard. Needs feature level 4."""
     GetSchema: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetSchemaRequest, _devices_pb2.DevicesGetSchemaResponse]  # type: ignore[assignment]
     """The JSON Schema that `desired` must satisfy after each update. Setting it needs ADMIN on the namespace."""
     SetSchema: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesSetSchemaRequest, _devices_pb2.DevicesSetSchemaResponse]  # type: ignore[assignment]
@@ -147,6 +151,14 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         request: _devices_pb2.DevicesDeleteRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_devices_pb2.DevicesDeleteResponse, _abc.Awaitable[_devices_pb2.DevicesDeleteResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def Import(
+        self,
+        request: _devices_pb2.DevicesImportRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_devices_pb2.DevicesImportResponse, _abc.Awaitable[_devices_pb2.DevicesImportResponse]]:
+        """Stores a whole document from elsewhere. The device does not count as heard. Needs feature level 4."""
 
     @_abc_1.abstractmethod
     def GetSchema(
