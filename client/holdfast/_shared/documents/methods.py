@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
+from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import patches, schema
 from holdfast._shared.documents.document import HEARD_EVERY_MS, SECTIONS, Document
 from holdfast._shared.protocol.argument_types import invalid
@@ -21,9 +22,12 @@ from holdfast.v1 import devices_pb2 as pb
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
-_BYTES_MAX: Final = {"device": 128, "prefix": 128, "since": 64, "request_id": 64} | dict.fromkeys(
-    SECTIONS, patches.BYTES_MAX
-)
+_BYTES_MAX: Final = {
+    "device": DEVICE_BYTES_MAX,
+    "prefix": DEVICE_BYTES_MAX,
+    "since": 64,
+    "request_id": 64,
+} | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
 PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
 SCAN_KEYS, SCANS_A_PAGE = 100, 20  # other work runs between two scans
 _FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)

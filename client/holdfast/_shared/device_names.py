@@ -1,0 +1,78 @@
+"""The names of devices, and how a credential carries one. Nodes and the command line share these forms.
+
+    certificate    the URI holdfast:device:USER:DEVICE among its alternative names
+    signed token   holdfast_ID_PROOF_DEVICE, in hex. PROOF: an Ed25519 key, and its signature of the name
+
+This module neither signs nor verifies. See docs/design/access.md#credentials-of-devices.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Final, NamedTuple
+from urllib.parse import quote, unquote
+
+DEVICE_BYTES_MAX: Final = 512
+"""Ditto allows the most: 256 characters of Latin-1. AWS and Azure allow 128 of ASCII."""
+USER_NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+USER_PATTERN: Final = re.compile(r"[A-Za-z0-9._@-]{0,63}\*")
+URI_START: Final = "holdfast:device:"
+_NO_TEXT: Final = re.compile("[\0-\x1f\x7f-\x9f\ud800-\udfff]")
+_SIGNED_TOKEN: Final = re.compile(r"holdfast_[0-9a-f]{16}_([0-9a-f]{64})([0-9a-f]{128})_([0-9a-f]+)")
+
+
+def name_problem(device: str, user: str = "") -> str:
+    """Why no credential of the user can name this device; empty: one can. user: empty if it names none."""
+    if user and not (USER_NAME.fullmatch(user) or USER_PATTERN.fullmatch(user)):
+        return f"{user[:80]!r} is no name of a user: that is 1 to 64 of A-Z a-z 0-9 . _ @ -, and may end in *"
+    if _NO_TEXT.search(device):
+        return f"the name {device[:80]!r} has a control character, or is not UTF-8"
+    if not 0 < (size := len(device.encode())) <= DEVICE_BYTES_MAX:
+        return f"the name {device[:80]!r} has {size} bytes, and that of a device has 1 to {DEVICE_BYTES_MAX}"
+    if user.endswith("*") and not device.startswith(user[:-1]):
+        return f"the user {user} does not cover the name {device[:80]!r}: give a user without *"
+    return ""
+
+
+def uri_of(user: str, device: str) -> str:
+    """For a certificate. user: empty for the one that covers the device's name."""
+    return f"{URI_START}{user}:{quote(device, safe=':')}"
+
+
+def named_in(uri: str) -> tuple[str, str]:
+    """The user and the device of a URI that begins with URI_START. `name_problem` judges them."""
+    user, _, device = uri.removeprefix(URI_START).partition(":")
+    return user, unquote(device, errors="surrogateescape")
+
+
+class SignedToken(NamedTuple):
+    """The token of one device. The access table has a row for its key, and none for the token."""
+
+    public_key: bytes
+    signature: bytes
+    device: str
+
+    @classmethod
+    def parse(cls, text: str) -> SignedToken | None:
+        """None: it has another form."""
+        found = _SIGNED_TOKEN.fullmatch(text)
+        try:
+            key, signature, device = map(bytes.fromhex, found.groups() if found else ())
+            return cls(key, signature, device.decode())
+        except ValueError:
+            return None
+
+    def text(self) -> str:
+        proof = (self.public_key + self.signature).hex()
+        return f"holdfast_{id_of(self.public_key)}_{proof}_{self.device.encode().hex()}"
+
+
+def signed_bytes(device: str) -> bytes:
+    """What the signature of a token covers."""
+    return f"holdfast device token\0{device}".encode()
+
+
+def id_of(public_key: bytes) -> str:
+    """The id of all tokens that a key signs. It is the same in every cluster."""
+    return hashlib.sha256(public_key).hexdigest()[:16]
