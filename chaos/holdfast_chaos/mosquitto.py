@@ -1,0 +1,72 @@
+"""Mosquitto as a child process on loopback, for tests and benchmarks. Debian has it as `mosquitto`."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import shutil
+import socket
+import subprocess
+import time
+from pathlib import Path
+from typing import Final, Self
+
+HOST: Final = "127.0.0.1"
+START_S: Final = 30.0
+PROGRAM: Final = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+"""None: it is not installed."""
+OPEN: Final = """
+listener {port} {host}
+allow_anonymous true
+set_tcp_nodelay true
+max_queued_messages 100000
+persistence true
+persistence_location {folder}/
+"""
+"""Lets everybody use every topic. Sessions outlast `stop`, but not `stop(kill=True)`."""
+
+
+class Mosquitto:
+    """A broker that keeps its port and its files from one start to the next. `with` starts and stops it."""
+
+    def __init__(self, folder: Path, config: str = OPEN) -> None:
+        """config: its file, with the placeholders of OPEN."""
+        with socket.create_server((HOST, 0)) as free:
+            self.port: int = free.getsockname()[1]
+        self.url = f"mqtt://{HOST}:{self.port}"
+        self.log = folder / "mosquitto.log"
+        self._file = folder / "mosquitto.conf"
+        self._process: subprocess.Popen[bytes] | None = None
+        folder.mkdir(parents=True, exist_ok=True)
+        # Started by root, it would become a user who cannot read the folder.
+        text = f"user {getpass.getuser()}\n" + config.format(port=self.port, host=HOST, folder=folder)
+        self._file.write_text(text)
+
+    def start(self) -> None:
+        """Returns when it accepts connections. Raises RuntimeError."""
+        if PROGRAM is None:
+            raise RuntimeError("Mosquitto is not installed: `apt-get install mosquitto`")
+        with self.log.open("ab") as log:
+            self._process = subprocess.Popen([PROGRAM, "-c", self._file], stdout=log, stderr=log)
+        deadline = time.monotonic() + START_S
+        while self._process.poll() is None and time.monotonic() < deadline:
+            with socket.socket() as probe:
+                if not probe.connect_ex((HOST, self.port)):
+                    return
+            time.sleep(0.01)
+        self.stop(kill=True)
+        raise RuntimeError(f"Mosquitto has not started: {self.log.read_text()[-1000:]}")
+
+    def stop(self, *, kill: bool = False) -> None:
+        """Returns when it has ended."""
+        if self._process is not None:
+            (self._process.kill if kill else self._process.terminate)()
+            self._process.wait()
+            self._process = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop(kill=True)
