@@ -1,13 +1,15 @@
-"""Mosquitto as a child process on loopback, for tests and benchmarks. Debian has it as `mosquitto`."""
+"""Mosquitto as a child process on loopback, for `holdfast dev` and tests. Debian has it as `mosquitto`."""
 
 from __future__ import annotations
 
 import getpass
 import os
+import resource
 import shutil
 import socket
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
@@ -24,14 +26,23 @@ persistence true
 persistence_location {folder}/
 """
 """Lets everybody use every topic. Sessions outlast `stop`, but not `stop(kill=True)`."""
+_BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
+"""Makes the kernel end the broker when the thread that has started it ends, even by a kill."""
+
+
+def allow_many_connections() -> None:
+    """Lifts the usual limit of 1024 open files, for this process and its later children."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # macOS refuses "unlimited"
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 class Mosquitto:
     """A broker that keeps its port and its files from one start to the next. `with` starts and stops it."""
 
-    def __init__(self, folder: Path, config: str = OPEN) -> None:
-        """config: its file, with the placeholders of OPEN."""
-        with socket.create_server((HOST, 0)) as free:
+    def __init__(self, folder: Path, config: str = OPEN, *, port: int = 0) -> None:
+        """config: its file, with the placeholders of OPEN. port: 0 for any. Raises OSError."""
+        with socket.create_server((HOST, port)) as free:
             self.port: int = free.getsockname()[1]
         self.url = f"mqtt://{HOST}:{self.port}"
         self.log = folder / "mosquitto.log"
@@ -46,8 +57,10 @@ class Mosquitto:
         """Returns when it accepts connections. Raises RuntimeError."""
         if PROGRAM is None:
             raise RuntimeError("Mosquitto is not installed: `apt-get install mosquitto`")
+        allow_many_connections()
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen([PROGRAM, "-c", self._file], stdout=log, stderr=log)
+            command = [*_BOUND, PROGRAM, "-c", str(self._file)]
+            self._process = subprocess.Popen(command, stdout=log, stderr=log)  # noqa: S603
         deadline = time.monotonic() + START_S
         while self._process.poll() is None and time.monotonic() < deadline:
             with socket.socket() as probe:
