@@ -37,6 +37,7 @@ FEATURES: Final = {
         "queues of changes",
         "jobs, which only the administrators of their namespace can write",
         "mirrors of namespaces in other clusters",
+        "shards search and count their devices, which is faster",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -56,6 +57,7 @@ EVICTION_LEVEL: Final = 4
 QUEUES_LEVEL: Final = 4
 JOBS_LEVEL: Final = 4
 MIRRORS_LEVEL: Final = 4
+DEVICE_SEARCH_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

@@ -120,7 +120,7 @@ class Op(NamedTuple):
         presence: EITHER, ABSENT or PRESENT.
         level, bound_ms, or_linearizable: reads; level is never 0.
         range: SCAN (starting at its `from`) and deletes of a range.
-        limit, keys_only: SCAN.
+        limit, keys_only, device_search: SCAN. The shard applies the search to the page.
         among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
             are in `among`, by their names without the hash. None: all keys.
         meaning: 0, CACHED, REMOVAL or SET_ASIDE. In a TXN: 0 if no step has one.
@@ -154,6 +154,7 @@ class Op(NamedTuple):
     consumer: int = 0
     refusals: tuple[tuple[bytes, str], ...] = ()
     step: MirrorStep | None = None
+    device_search: bytes = b""
     many: Columns | None = None
 
     @property

@@ -11,11 +11,13 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     """Raises HoldfastError. Returns whether the caller is only let in as the device."""
     act = f"Devices/{method}"
     grants = caller.grants(act)
-    rights, name = grants.to_keys(namespace), getattr(request, "device", getattr(request, "prefix", ""))
+    named = getattr(request, "selection", request)
+    rights, name = grants.to_keys(namespace), getattr(named, "device", getattr(named, "prefix", ""))
     may_read, may_write = (name.encode().startswith(prefixes) for prefixes in rights)
     is_permitted = {
         "Get": may_read, "List": may_read, "Watch": may_read, "Update": may_write, "Delete": may_write,
         "Sync": may_read and may_write, "GetSchema": any(rights), "SetSchema": grants.administers(namespace),
+        "Find": may_read, "Count": may_read, "WatchFleet": may_read,
     }[method]  # fmt: skip
     if is_permitted:
         return False

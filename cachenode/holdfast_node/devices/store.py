@@ -13,7 +13,7 @@ from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
-from holdfast_node.feature_levels import QUEUES_LEVEL
+from holdfast_node.feature_levels import DEVICE_SEARCH_LEVEL, QUEUES_LEVEL
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -34,6 +34,7 @@ class Shared(NamedTuple):
         read: takes namespace, key and call. Gives value, revision and what else the shard has answered.
         schemas: by namespace, each with the time until which it is valid.
         large: held by the call whose turn it is to work on a large document.
+        scanning: the calls that wait for a scan, or for their turn to start one.
     """
 
     context: NodeContext
@@ -41,13 +42,14 @@ class Shared(NamedTuple):
     read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, pb.Answers]]]
     schemas: dict[str, tuple[float, str]]
     large: asyncio.Lock
+    scanning: set[ClusterStore]
 
 
 class ClusterStore:
     """The rights of the caller must have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: int = 0) -> None:
-        self._context, self._gateway, self._read, self._schemas, self._large = shared
+        self._context, self._gateway, self._read, self._schemas, self._large, self._scanning = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace)
         self._call, self._answered_at = call, call.began
         self._is_large = False
@@ -56,6 +58,10 @@ class ClusterStore:
     @property
     def has_queues(self) -> bool:
         return self._context.feature_level >= QUEUES_LEVEL
+
+    @property
+    def searches_at_shards(self) -> bool:
+        return self._context.feature_level >= DEVICE_SEARCH_LEVEL
 
     @property
     def elapsed_ms(self) -> int:
@@ -73,11 +79,14 @@ class ClusterStore:
         """Call before working on this much JSON. A batch of large calls in a row would cause elections."""
         if self._is_large or size_bytes > LARGE_BYTES:
             self._is_large = True
-            await self.wait_for(self._large)
-            try:
-                await asyncio.sleep(LARGE_PAUSE_S)
-            finally:
-                self._large.release()
+            await self._take_turn()
+
+    async def _take_turn(self) -> None:
+        await self.wait_for(self._large)
+        try:
+            await asyncio.sleep(LARGE_PAUSE_S)
+        finally:
+            self._large.release()
 
     def _step(self) -> Call:
         """The call for one operation. Ending it releases the memory of the answer."""
@@ -105,6 +114,17 @@ class ClusterStore:
         return value, revision
 
     async def ask(self, operation: pb.Operation) -> pb.Result:
+        if not operation.HasField("scan"):
+            return await self._ask(operation)
+        self._scanning.add(self)
+        try:
+            if len(self._scanning) > 1:  # searches that start together would share one pass of the loop
+                await self._take_turn()
+            return await self._ask(operation)
+        finally:
+            self._scanning.remove(self)
+
+    async def _ask(self, operation: pb.Operation) -> pb.Result:
         # A batch first computes all its documents, then starts all its writes. Each pass of the loop is
         # shorter, and the processor's caches make both parts faster.
         await asyncio.sleep(0)

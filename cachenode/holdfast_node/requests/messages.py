@@ -167,6 +167,8 @@ def add_result(results: Any, sequence: int, result: OpResult, units: Units | Non
             add(key=key, value=item.value, revision=item.revision, ttl_ms=item.ttl_ms)
         added.page.next = page.next
         added.page.SetInParent()
+        added.page.device_tally = page.device_tally
+        return max(page.examined_bytes, int(added.ByteSize()))
     if result.changes is not None:
         _fill_changes(added.changes, result.changes, units)
     if txn is not None:

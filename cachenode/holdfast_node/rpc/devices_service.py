@@ -16,6 +16,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Eviction
+from holdfast_node.devices.fleet_watch import FleetCall, keys_request
 from holdfast_node.devices.rights import authorize
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
@@ -31,6 +32,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Method, QuickHandler, methods_of
 from holdfast_node.rpc.device_reads import DeviceReads
 from holdfast_node.rpc.rights import recorded
+from holdfast_node.rpc.watch_service import WatchService
 
 REOPEN_S: Final = 0.2
 """The average pause of a watch whose shard has moved."""
@@ -50,10 +52,11 @@ class DevicesService:
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self._shared = Shared(context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock())
+        self._shared = Shared(context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock(), set())
         self._signals = Signals(context, forwarder)
-        # Two queues for each namespace, so that a returning fleet holds up neither its operators nor others.
-        self._queues: defaultdict[tuple[str, bool], Queue] = defaultdict(partial(Queue, context.now))
+        self._watch_prefix = WatchService(context, forwarder).watch_prefix
+        # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.
+        self._queues: defaultdict[tuple[str, str], Queue] = defaultdict(partial(Queue, context.now))
         self._behind_locks = 0
         self._tasks: dict[Ticket, asyncio.Task[None]] = {}
         self._locks: defaultdict[tuple[str, str], _DeviceLock] = defaultdict(_DeviceLock)
@@ -62,7 +65,8 @@ class DevicesService:
         """What the ports serve."""
         queued = methods.UNARY.keys() - {"SetSchema"}
         quick: dict[str, QuickHandler] = {name: partial(self._enter, name) for name in queued}
-        return methods_of(pb, "Devices", {"SetSchema": self._set_schema, "Watch": self._watch}, quick)
+        others = {"SetSchema": self._set_schema, "Watch": self._watch, "WatchFleet": self._watch_fleet}
+        return methods_of(pb, "Devices", others, quick)
 
     async def close(self) -> None:
         """Ends the calls that are left."""
@@ -100,7 +104,10 @@ class DevicesService:
 
     def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
         is_device = self._check(call.caller, method, request)
-        queue = self._queue(request.namespace, of_devices=is_device or method == "Sync")
+        if is_device or method == "Sync":
+            queue = self._queue(request.namespace, "devices")
+        else:
+            queue = self._queue(request.namespace, "searches" if method in methods.SEARCHES else "operators")
         ticket = Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done))
         try:
             queue.enter(ticket)
@@ -108,8 +115,8 @@ class DevicesService:
             self._context.count_refusal(request.namespace, refusal)
             raise
 
-    def _queue(self, namespace: str, *, of_devices: bool) -> Queue:
-        return self._queues[namespace if namespace in self._core.namespaces else "", of_devices]
+    def _queue(self, namespace: str, callers: str) -> Queue:
+        return self._queues[namespace if namespace in self._core.namespaces else "", callers]
 
     def _start(
         self,
@@ -193,6 +200,11 @@ class DevicesService:
             if not lock.calls:
                 del self._locks[name]
 
+    async def _watch_fleet(self, request: pb.DevicesWatchFleetRequest, call: Call) -> None:
+        await self._context.formed()
+        self._check(call.caller, "WatchFleet", request)
+        await self._watch_prefix(keys_request(request), FleetCall(call, request.point, self._context.now))
+
     async def _watch(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         await self._context.formed()
         self._check(call.caller, "Watch", request)
@@ -246,7 +258,7 @@ class DevicesService:
         return response
 
     async def _missed(self, watch: Call, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
-        queue = self._queue(request.namespace, of_devices=True)
+        queue = self._queue(request.namespace, "devices")
         while True:
             turn: asyncio.Future[HoldfastError | None] = asyncio.get_running_loop().create_future()
             step = Call(watch.caller, self._context.now())

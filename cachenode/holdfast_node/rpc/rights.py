@@ -33,6 +33,7 @@ _ON_KEYS: Final = (
     "PutMany",
 )
 _ON_DEVICES: Final = ("Update", "Get", "List", "Sync", "Watch", "Delete", "GetSchema", "SetSchema")
+_ON_FLEETS: Final = ("Find", "Count", "WatchFleet")
 DATA: Final = frozenset(
     (
         "Watch/Watch",
@@ -41,7 +42,7 @@ DATA: Final = frozenset(
         "Changes/Confirm",
         "Changes/Wait",
         *(f"Cache/{name}" for name in _ON_KEYS),
-        *(f"Devices/{name}" for name in _ON_DEVICES),
+        *(f"Devices/{name}" for name in (*_ON_DEVICES, *_ON_FLEETS)),
     )
 )
 """Their handlers check each operation."""

@@ -32,15 +32,17 @@ import logging
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
+from holdfast._shared.documents.search import Search
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import position
 from holdfast.token import Standing, Token
 from holdfast.types import Level
+from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
 
 from holdfast_node.cache.mirror.age import Served
 from holdfast_node.cache.op import GET, SCAN, Op
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.results import OpResult, Page
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft, stopped
@@ -360,6 +362,9 @@ class Reads:
             if value is not None:
                 found += 1
                 bytes_max -= len(value)
+            elif op.device_search:
+                results[-1] = searched = self._searched(op, result, now_ms)
+                bytes_max -= _values_bytes(searched)
             else:
                 bytes_max -= _values_bytes(result)
             if bytes_max <= 0:
@@ -375,6 +380,24 @@ class Reads:
         if level is Level.SESSION and read.token is not None:
             self._refuse_superseded(taken, read.token, results)
         return results
+
+    def _searched(self, op: Op, scanned: OpResult, now_ms: int) -> OpResult:
+        """The page of a scan with only the devices that its search finds, and their tally."""
+        assert scanned.page is not None, "only a scan has a search"
+        items, following = scanned.page[:2]
+        try:
+            search = Search(op.device_search)
+        except HoldfastError as problem:
+            return OpResult(Reason.INVALID, field=problem.field, message=problem.message)
+        units = self._entry.units
+        found = search.run(items, now_ms, search.limit, HASH_BYTES if units and units.hashed else 0)
+        page = Page(
+            tuple([items[at] for at in found.matches]),
+            items[found.examined].key if found.examined < len(items) else following,
+            found.tally.SerializeToString(),
+            len(op.device_search) + found.work,
+        )
+        return OpResult(page=page)
 
     def _count(self, ops: list[Op], results: Results, hits: int, now_ms: int) -> None:
         """hits: those of single Gets."""
@@ -454,7 +477,7 @@ class Reads:
 def _values_bytes(result: OpResult) -> int:
     """Of a page or of columns."""
     if result.page is not None:
-        return sum([len(item[1]) for item in result.page.items])
+        return result.page.examined_bytes or sum([len(item[1]) for item in result.page.items])
     if result.changes is not None:
         return sum([len(change.value or b"") for change in result.changes.changes])
     return sum(map(len, result.many.values)) if result.many is not None else 0

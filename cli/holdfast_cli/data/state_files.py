@@ -8,16 +8,20 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
 from holdfast_cli.commands import CommandError
+from holdfast_cli.lazy import asyncio
+
+T = TypeVar("T")
 
 BYTES_MAX = 16 << 20
+SAVE_INTERVAL_S = 1.0
 
 
 class StateFile(click.Path):
@@ -76,3 +80,29 @@ def exclusively(file: Path) -> Iterator[None]:
         yield
     finally:
         os.close(folder)
+
+
+@asynccontextmanager
+async def saving(
+    file: Path | None, position: Callable[[], T], write: Callable[[Path, T], None]
+) -> AsyncIterator[None]:
+    """Stores a watch's position at the end, and every SAVE_INTERVAL_S in case the process is killed."""
+    if file is None:
+        yield
+        return
+
+    async def save() -> None:
+        saved = None
+        while True:
+            if (present := position()) != saved:
+                saved = present
+                with suppress(CommandError):  # the last attempt, at the end, reports it
+                    write(file, present)
+            await asyncio.sleep(SAVE_INTERVAL_S)
+
+    task = asyncio.create_task(save())
+    try:
+        yield
+    finally:
+        task.cancel()
+        write(file, position())

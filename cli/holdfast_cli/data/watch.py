@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,8 +25,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data.client import open_client
 from holdfast_cli.data.options import note_pattern
-from holdfast_cli.data.state_files import StateFile, read_state, write_state
-from holdfast_cli.lazy import asyncio
+from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json_line
 
 if TYPE_CHECKING:
@@ -41,8 +41,6 @@ $ holdfast watch device/17/ --snapshot -o json
 # Resume where the last watch with this file ended
 $ holdfast watch device/ --resume ./watch-point
 """
-
-SAVE_INTERVAL_S = 1.0
 
 
 def register(root: click.Group) -> None:
@@ -94,7 +92,7 @@ def watch(
             ) as changes,
         ):
             note(f"watching {bytes_text(parse_bytes(prefix)) if prefix else 'all keys'} ...")
-            async with _saving_position(changes, resume_file, keys):
+            async with saving(resume_file, lambda: changes.points, partial(write_points, keys=keys)):
                 await _print_changes(options, changes, previous, count)
 
     with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
@@ -113,30 +111,6 @@ async def _print_changes(options: Options, changes: Watch, with_previous: bool, 
         if problem.reason is Reason.COMPACTED:
             note("the changes since then are no longer stored: --snapshot prints the current keys instead")
         raise
-
-
-@asynccontextmanager
-async def _saving_position(changes: Watch, file: Path | None, keys: str) -> AsyncIterator[None]:
-    """Stores the position at the end, and every SAVE_INTERVAL_S in case the process is killed."""
-    if file is None:
-        yield
-        return
-
-    async def save() -> None:
-        saved: tuple[WatchPoint, ...] = ()
-        while True:
-            if changes.points != saved:
-                saved = changes.points
-                with suppress(CommandError):  # the last attempt, at the end, reports it
-                    write_points(file, saved, keys)
-            await asyncio.sleep(SAVE_INTERVAL_S)
-
-    saving = asyncio.create_task(save())
-    try:
-        yield
-    finally:
-        saving.cancel()
-        write_points(file, changes.points, keys)
 
 
 def _print_change(options: Options, change: Event | Mark, with_previous: bool) -> None:

@@ -23,18 +23,15 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
-from holdfast_cli.devices import assignments, changes
-from holdfast_cli.output import count_text, print_json, print_json_line, print_table
-from holdfast_cli.parameters import LABEL, SECONDS
+from holdfast_cli.devices import assignments, changes, finding, showing
+from holdfast_cli.output import print_json, print_table
+from holdfast_cli.parameters import LABEL
 
 if TYPE_CHECKING:
-    from holdfast.devices import Device, Devices
+    from holdfast.devices import Devices
 
 T = TypeVar("T")
 
-CELL_CHARS_MAX = 60
-ROWS_DEFAULT = 100
-_SECTIONS = ("desired", "reported", "labels")
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
 
 EXAMPLES = """
@@ -52,7 +49,8 @@ _EXAMPLES = {
     "unset": "# Delete a setting\n$ holdfast device unset lamp-17 net/mtu -n fleet",
     "sync": "# Report as the device would, and get its settings\n"
     "$ holdfast device sync lamp-17 mode=eco -n fleet",
-    "list": "# Who lacks a setting\n$ holdfast device list --differs --label site=oslo -n fleet",
+    "list": finding.LIST_EXAMPLES,
+    "watch": finding.WATCH_EXAMPLES,
     "history": "# Changes of settings\n$ holdfast device history lamp-17 --section desired -n fleet",
     "delete": "# Forget a device\n$ holdfast device delete lamp-17 -n fleet",
     "schema": "# Refuse bad settings from now on\n$ holdfast device schema --file lamp.schema.json -n fleet",
@@ -62,7 +60,17 @@ _EXAMPLES = {
 def register(root: click.Group) -> None:
     """Registers the commands."""
     group = noun(root, "device", "Shows and changes the documents of devices.", EXAMPLES)
-    for function in (show, set_fields, unset, sync, list_devices, history, delete, schema):
+    for function in (
+        show,
+        set_fields,
+        unset,
+        sync,
+        finding.list_devices,
+        finding.watch,
+        history,
+        delete,
+        schema,
+    ):
         name = function.__name__.partition("_")[0]
         verb(group, name, _EXAMPLES[name])(function)
 
@@ -106,32 +114,11 @@ def _existing(found: T | None, device: str, namespace: str) -> T:
     return found
 
 
-def _cut(text: str) -> str:
-    return patches.printable(text[:CELL_CHARS_MAX] + "..." * (len(text) > CELL_CHARS_MAX))
-
-
-def _cell(value: Any) -> str:
-    return "" if value is None else _cut(patches.dumps(value))
-
-
-def _labels(device: Device) -> str:
-    return patches.printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
-
-
-def _fields(device: Device) -> Fields:
-    sections = {name: getattr(device, name) for name in _SECTIONS}
-    return {
-        "device": device.name, **sections, "delta": device.delta,
-        "revisions": {name: section.revision for name, section in sections.items()},
-        "created_ms": device.created_ms, "heard_ms": device.heard_ms,
-    }  # fmt: skip
-
-
 def _done(options: Options, device: str, revision: int, patch: object) -> None:
     if options.is_json:
         print_json({"device": device, "revision": revision})
     else:
-        click.echo(f"revision {revision}: {_cell(patch)}")
+        click.echo(f"revision {revision}: {showing.cell(patch)}")
 
 
 @click.argument("device")
@@ -144,19 +131,28 @@ def show(options: Options, device: str, namespace: str) -> None:
     found = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
     note_age([found.age_ms])
     if options.is_json:
-        stamps = {n: {path: at._asdict() for path, at in getattr(found, n).stamps.items()} for n in _SECTIONS}
-        print_json({**_fields(found), "point": found.desired.point, "stamps": stamps})
+        stamps = {
+            n: {path: at._asdict() for path, at in getattr(found, n).stamps.items()} for n in showing.SECTIONS
+        }
+        print_json({**showing.fields(found), "point": found.desired.point, "stamps": stamps})
         return
-    click.echo(f"last heard: {time_text(found.heard_ms or 0) or 'never'}\nlabels: {_labels(found) or '-'}")
-    click.echo("revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in _SECTIONS))
+    click.echo(
+        f"last heard: {time_text(found.heard_ms or 0) or 'never'}\nlabels: {showing.labels(found) or '-'}"
+    )
+    click.echo(
+        "revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in showing.SECTIONS)
+    )
     desired, reported, delta = map(patches.fields, (found.desired, found.reported, found.delta))
     known, rows = found.reported.stamps | found.desired.stamps, []
     for path in sorted(desired | reported):
         revision, time_ms = known[patches.pointer(path)]
-        values = _cell(desired.get(path)), _cell(reported.get(path))
+        values = showing.cell(desired.get(path)), showing.cell(reported.get(path))
         rows.append((patches.where(path), *values, path in delta, revision, time_text(time_ms)))
     print_table(("FIELD", "DESIRED", "REPORTED", "DIFFERS", "REVISION", "TIME"), rows)
-    if any(len(patches.dumps(value)) > CELL_CHARS_MAX for value in (*desired.values(), *reported.values())):
+    if any(
+        len(patches.dumps(value)) > showing.CELL_CHARS_MAX
+        for value in (*desired.values(), *reported.values())
+    ):
         note("long values are cut: -o json shows them whole")
 
 
@@ -257,57 +253,8 @@ def sync(
         note(f"{'all settings' if found.full else 'changes only'}; next time: --since {found.point}")
 
 
-@click.option("--prefix", default="", help="Only names that start with this.")
-@click.option("--label", "labels", type=LABEL, multiple=True, help="Only with this label. May be repeated.")
-@click.option("--differs", is_flag=True, help="Only those that have not reported all desired values.")
-@click.option("--silent-for", type=SECONDS, help="Only those not heard for so long, such as 10m.")
-@click.option(
-    "--limit", type=click.IntRange(min=1), help="At most so many. Default: 100 in a table, else all."
-)
-@click.option("--count", is_flag=True, help="Print only their number.")
-@_in_namespace
-def list_devices(
-    options: Options, prefix: str, labels: tuple[tuple[str, str], ...], differs: bool,
-    silent_for: float | None, limit: int | None, count: bool, namespace: str,
-) -> None:  # fmt: skip
-    """Lists devices. With -o json: one document a line."""
-    assignments.labels_of(labels)
-    is_table, rows, ages_ms = not (count or options.is_json), [], set()
-
-    async def work(devices: Devices) -> int:
-        seen = 0
-        async for each in devices.list(
-            prefix, labels=dict(labels), differs=differs, silent_for=silent_for or 0
-        ):
-            if seen == (limit or (ROWS_DEFAULT if is_table else None)):
-                note(f"there are more than {count_text(seen, 'device')}: raise --limit")
-                break
-            seen += 1
-            ages_ms.add(each.age_ms)
-            if is_table:
-                delta = ",".join(map(patches.where, patches.fields(each.delta)))
-                rows.append(
-                    (
-                        patches.printable(each.name),
-                        time_text(each.heard_ms or 0),
-                        _cut(delta),
-                        _cut(_labels(each)),
-                    )
-                )
-            elif not count:
-                print_json_line(_fields(each))
-        return seen
-
-    total = _ask(options, namespace, work)
-    note_age(ages_ms)
-    if is_table:
-        print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS"), sorted(rows))
-    elif count:
-        print_json({"count": total} if options.is_json else total)
-
-
 @click.argument("device")
-@click.option("--section", type=click.Choice(_SECTIONS), help="Only this one.")
+@click.option("--section", type=click.Choice(showing.SECTIONS), help="Only this one.")
 @click.option("--limit", type=click.IntRange(min=1), default=50, help="Number of rows. Default: 50.")
 @_in_namespace
 def history(options: Options, device: str, section: str | None, limit: int, namespace: str) -> None:
@@ -325,9 +272,9 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     found = [row for row in found if section in (None, row["section"])]
 
     def cells(row: Fields) -> list[Any]:
-        field, before = row["section"] + patches.printable(row["path"]), _cell(row.get("previous"))
+        field, before = row["section"] + patches.printable(row["path"]), showing.cell(row.get("previous"))
         when = row["revision"], time_text(row["time_ms"] or 0), row.get("author")
-        return [(*when, field, before if "previous" in row else "?", _cell(row["value"]))]
+        return [(*when, field, before if "previous" in row else "?", showing.cell(row["value"]))]
 
     print_rows(options, found[:limit], ("REVISION", "TIME", "USER", "FIELD", "FROM", "TO"), cells)
     if len(found) > limit:

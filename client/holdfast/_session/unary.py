@@ -92,6 +92,9 @@ def failure_of(session: Session, address: str, problem: BaseException) -> Holdfa
         raise problem
     if refusal := refusal_of(problem):
         return refusal
+    if isinstance(problem, aio.AioRpcError) and problem.code() is StatusCode.UNIMPLEMENTED:
+        message = f"{address} runs an earlier release, which lacks this method: upgrade the cluster"
+        return error(Reason.STOPPED, message, outcome=Outcome.REFUSED, field="method")  # another may have it
     session.refresh_map()
     for node, known in session.router.nodes().items():
         if known == address and node not in session.router.ready:

@@ -6,7 +6,9 @@ from typing import Any
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast.devices._client import Devices, DeviceWatch
-from holdfast.devices._results import Changes
+from holdfast.devices._fleet_watch import FleetWatch
+from holdfast.devices._results import Changes, FleetChange
+from holdfast.errors import ClientUnusableError
 
 
 class BlockingDeviceWatch(WatchAdapter[Changes]):
@@ -14,6 +16,22 @@ class BlockingDeviceWatch(WatchAdapter[Changes]):
 
     def __init__(self, client: Adapter[Any], watch: DeviceWatch) -> None:
         super().__init__(client._thread, watch, client)
+
+
+class BlockingFleetWatch(WatchAdapter[FleetChange]):
+    """Iterates over `FleetChange`. Close it, or use it in a `with` statement."""
+
+    def __init__(self, client: Adapter[Any], watch: FleetWatch) -> None:
+        super().__init__(client._thread, watch, client)
+        self._thread.run(watch.__aenter__())
+
+    @property
+    def point(self) -> str:
+        """As `FleetWatch.point`."""
+        try:
+            return str(self._call(lambda: self._inner.point))
+        except ClientUnusableError:  # its loop has ended
+            return str(self._inner.point)
 
 
 class BlockingDevices(Adapter[Devices]):
@@ -26,7 +44,9 @@ class BlockingDevices(Adapter[Devices]):
     get = blocking(Devices.get)
     sync = blocking(Devices.sync)
     watch = opening(Devices.watch, BlockingDeviceWatch)
+    watch_fleet = opening(Devices.watch_fleet, BlockingFleetWatch)
     list = iterating(Devices.list)
+    count = blocking(Devices.count)
     delete = blocking(Devices.delete)
     get_schema = blocking(Devices.get_schema)
     set_schema = blocking(Devices.set_schema)

@@ -2,21 +2,37 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
+import logging
 import secrets
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
 
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.documents import methods, patches
-from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
+from holdfast._shared.documents.search import Tally
+from holdfast._shared.documents.selection import selection_of, texts_of
+from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision
-from holdfast.devices._results import Changes, Device, Updated, changes_of, device_of, updated_of
+from holdfast.devices._fleet_watch import FleetWatch, nodes_part
+from holdfast.devices._responses import Responses
+from holdfast.devices._results import (
+    Changes,
+    Counts,
+    Device,
+    Doubt,
+    Updated,
+    changes_of,
+    counts_of,
+    device_of,
+    doubt_of,
+    updated_of,
+)
 from holdfast.v1 import devices_pb2 as pb
+
+log = logging.getLogger("holdfast.devices")
 
 Patch = Mapping[str, Any]
 
@@ -27,6 +43,8 @@ class Service(Protocol):
     async def call(self, method: str, request: Any, timeout_s: float) -> Any: ...
 
     def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]: ...
+
+    def watch_fleet(self, request: pb.DevicesWatchFleetRequest) -> AsyncGenerator[Any]: ...
 
 
 class _Client(Protocol):
@@ -41,44 +59,24 @@ class _Client(Protocol):
 class DeviceWatch:
     """An async iterator over `Changes`. Close it, as `async with` does. A cancelled wait loses nothing."""
 
-    def __init__(self, responses: AsyncGenerator[pb.DevicesWatchResponse], check: Callable[[], None]) -> None:
-        self._responses, self._check = responses, check
-        self._next: asyncio.Future[pb.DevicesWatchResponse] | None = None
+    def __init__(self, responses: Responses) -> None:
+        self._responses = responses
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Changes:
-        self._check()
-        if self._next is None:
-            self._next = asyncio.ensure_future(anext(self._responses))
-            self._next.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await asyncio.wait([waited := self._next])
-        if waited.cancelled():
-            raise StopAsyncIteration
-        if self._next is waited:
-            self._next = None
-        return changes_of(waited.result())
+        return changes_of(await self._responses.next())
 
     async def aclose(self) -> None:
         """Ends the watch, also for a task that waits for it."""
-        waited, self._next = self._next, None
-        if waited is not None:
-            waited.cancel()
-            await asyncio.wait([waited])
-        with suppress(RuntimeError):  # another task is closing it
-            await self._responses.aclose()
+        await self._responses.aclose()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
-
-    def __del__(self) -> None:
-        if self._next is not None:
-            with suppress(RuntimeError):  # its loop is closed
-                self._next.get_loop().call_soon_threadsafe(self._next.cancel)
 
 
 class Devices:
@@ -174,44 +172,81 @@ class Devices:
         request = pb.DevicesWatchRequest(
             device=text(device, "device"), since=_point(since), section=text(section, "section")
         )
-        return DeviceWatch(self._service.watch(self._completed(request)), lambda: self._client._home.check())  # noqa: PLW0108 - keeps the client alive
+        return DeviceWatch(self._responses(self._service.watch(self._completed(request))))
+
+    def watch_fleet(self, prefix: str = "", since: str | None = None) -> FleetWatch:
+        """Which fields of which devices change, from now or since its earlier `point`. It outlasts outages.
+
+        A device that is only heard has not changed. Raises CompactedError if the changes since the point are
+        no longer kept.
+        """
+        request = pb.DevicesWatchFleetRequest(prefix=text(prefix, "prefix"), point=nodes_part(_point(since)))
+        responses = self._responses(self._service.watch_fleet(self._completed(request)))
+        return FleetWatch(responses, since or "", self._client._timeout(None))
 
     async def list(
         self,
         prefix: str = "",
         *,
         labels: Mapping[str, str] | None = None,
+        where: str | Iterable[str] = (),
         differs: bool = False,
         silent_for: float | timedelta = 0,
+        on_doubt: Callable[[Doubt], object] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncIterator[Device]:
-        """The devices that meet all conditions. Nodes examine every document with the prefix.
+        """The devices that meet all conditions. The shards examine every document with the prefix.
 
         Args:
             prefix: of their names.
             labels: that they have.
+            where: one or more conditions such as "reported/firmware < 1.2".
             differs: their delta is not empty.
             silent_for: they were not heard for so many seconds, or never. One may show 30 s late.
+            on_doubt: hears at the end of the devices for which a condition has no clear answer. Default:
+                those that have the field are logged as a warning.
             timeout_s: for each page.
         """
-        seconds = silent_for.total_seconds() if isinstance(silent_for, timedelta) else silent_for
-        if not 0 <= real(seconds, "silent_for") < 1e10:
-            raise invalid("silent_for", f"must be from 0 to 1e10 seconds, not {seconds}")
-        wanted = patches.checked({} if labels is None else labels, "labels")
-        request = pb.DevicesListRequest(
-            prefix=text(prefix, "prefix"),
-            labels={name: text(value, patches.where(("labels", name))) for name, value in wanted.items()},
-            differs=flag(differs, "differs"),
-            silent_ms=round(1000 * seconds),
-            limit=methods.PAGE_MAX,
-        )
-        while True:
-            page = await self._call("List", request, timeout_s)
+        chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
+        if not (on_doubt is None or callable(on_doubt)):
+            raise wrong_type("on_doubt", "a function", on_doubt)
+        request: Any = pb.DevicesFindRequest(selection=chosen)
+        if not chosen.where:  # older nodes have only List
+            request = pb.DevicesListRequest(**{field.name: value for field, value in chosen.ListFields()})
+        request.limit, tally = methods.PAGE_MAX, Tally()
+        async for page in self._pages("Find" if chosen.where else "List", request, timeout_s):
+            tally.add_doubts(getattr(page, "doubts", ()))
             for document in page.documents:
                 yield device_of(document, page.age_ms)
-            if not page.next:
-                return
-            request.page = page.next
+        for doubt in map(doubt_of, tally.message().doubts):
+            if on_doubt is not None:
+                on_doubt(doubt)
+            elif doubt.kind != "missing":
+                log.warning("%s", doubt)
+
+    async def count(
+        self,
+        prefix: str = "",
+        *,
+        by: str | Iterable[str] = (),
+        labels: Mapping[str, str] | None = None,
+        where: str | Iterable[str] = (),
+        differs: bool = False,
+        silent_for: float | timedelta = 0,
+        timeout_s: float | None = None,
+    ) -> Counts:
+        """How many devices `list` would give. The shards count them, so no document travels.
+
+        by: a path such as "reported/firmware", or up to 4 of them: how many have each value. More than 1000
+        different ones raise InvalidError.
+        """
+        chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
+        request = pb.DevicesCountRequest(selection=chosen, by=texts_of(by, "by"), paged=True)
+        tally, age_ms = Tally(), 0
+        async for page in self._pages("Count", request, timeout_s):
+            tally.add(page)
+            age_ms = max(age_ms, page.age_ms)
+        return counts_of(tally.message(), age_ms, by_one=isinstance(by, str))
 
     async def delete(
         self, device: str, *, if_revision: int | None = None, timeout_s: float | None = None
@@ -235,6 +270,16 @@ class Devices:
     async def set_schema(self, schema: Mapping[str, Any] | None, *, timeout_s: float | None = None) -> None:
         """Sets the JSON Schema that `desired` must satisfy after each later update. None removes it."""
         await self._call("SetSchema", pb.DevicesSetSchemaRequest(schema=_json(schema, "schema")), timeout_s)
+
+    def _responses(self, responses: AsyncGenerator[Any]) -> Responses:
+        return Responses(responses, lambda: self._client._home.check())  # noqa: PLW0108 - keeps the client alive
+
+    async def _pages(self, method: str, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
+        while True:
+            yield (page := await self._call(method, request, timeout_s))
+            if not page.next:
+                return
+            request.page = page.next
 
     def _completed(self, request: Any) -> Any:
         self._client._home.check()

@@ -7,16 +7,21 @@ from collections.abc import AsyncGenerator
 from typing import Any
 
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
+from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.devices_pb2 import DevicesWatchFleetResponse
+
+_NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list"}
 
 
 class FakeDevices:
     """`_client.Service` and `methods.Store` over a `FakeBackend`."""
 
-    has_queues = True
+    has_queues, searches_at_shards = True, False
     elapsed_ms = home = age_ms = 0
 
     def __init__(self, backend: Any) -> None:
@@ -26,7 +31,7 @@ class FakeDevices:
     async def call(self, method: str, request: Any, timeout_s: float) -> Any:
         del timeout_s
         await asyncio.sleep(0)
-        with self._backend.calling("devices." + method.replace("Schema", "_schema").lower()):
+        with self._backend.calling("devices." + _NAMES.get(method, method.lower())):
             return await methods.UNARY[method](self, request)
 
     async def watch(self, request: Any) -> AsyncGenerator[Any]:
@@ -41,6 +46,30 @@ class FakeDevices:
             else:
                 waiting.append(asyncio.get_running_loop().create_future())
                 await waiting[-1]
+        raise error(Reason.STOPPED, "the client was closed")
+
+    async def watch_fleet(self, request: Any) -> AsyncGenerator[Any]:
+        store, watches = self._backend.store, self._backend.watches
+        with self._backend.calling("devices.watch_fleet"):
+            await self.schema()  # fails if the namespace evicts
+        prefix = request.prefix.encode()
+        number, _, tag = (request.point or f"{store.revision}/{prefix.hex()}").partition("/")
+        if not number.isdecimal() or tag != prefix.hex() or int(number) > store.revision:
+            raise invalid("point", "must be `point` of an earlier watch of this fleet")
+        revision = int(number)
+        while not self._backend.closed:
+            if revision < watches.compacted_below:
+                raise error(Reason.COMPACTED, "the changes since the point are no longer kept")
+            changes = [
+                change_of(event.key, event.previous, event.value, event.revision)
+                for event in store.events_after(revision)
+                if event.key.startswith(prefix) and event.kind is not EventKind.TOUCHED
+            ]
+            revision = store.revision
+            yield DevicesWatchFleetResponse(changes=filter(None, changes), point=f"{revision}/{tag}")
+            while revision == store.revision and not self._backend.closed:
+                watches.waiting.append(asyncio.get_running_loop().create_future())
+                await watches.waiting[-1]
         raise error(Reason.STOPPED, "the client was closed")
 
     async def read(self, key: bytes) -> tuple[bytes, int]:

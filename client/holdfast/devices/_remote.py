@@ -7,6 +7,7 @@ import logging
 import math
 import random
 from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from typing import Any, Final
 
 from grpc import aio
@@ -56,6 +57,21 @@ class RemoteDevices:
         return getattr(pb, f"Devices{method}Response").FromString(data)
 
     async def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]:
+        async with aclosing(self._follow("Watch", request, request.device)) as responses:
+            async for response in responses:
+                if response.point != request.since:
+                    request.since = response.point
+                    yield response
+
+    async def watch_fleet(self, request: pb.DevicesWatchFleetRequest) -> AsyncGenerator[Any]:
+        async with aclosing(self._follow("WatchFleet", request, request.prefix + "*")) as responses:
+            async for response in responses:
+                request.point = response.point
+                yield response
+
+    async def _follow(self, method: str, request: Any, name: str) -> AsyncGenerator[Any]:
+        """The responses of one call after the other. The caller keeps the point in the request up to date."""
+        decode = getattr(pb, f"Devices{method}Response").FromString
         session, tried = self._session, set[str]()
         attempts: retry.Attempts | None = None  # since the last response
         is_new = True
@@ -66,17 +82,15 @@ class RemoteDevices:
             if tried.issuperset(known):
                 tried.clear()
             address = next(address for address in known if address not in tried)
-            stream = session.channels.open_responses(address, SERVICE + "Watch", request.SerializeToString())
+            stream = session.channels.open_responses(address, SERVICE + method, request.SerializeToString())
             try:
                 with session.streams.probing(address):
                     async for data in stream:
-                        response, attempts = pb.DevicesWatchResponse.FromString(data), None
+                        response, attempts = decode(data), None
                         is_new = False
                         tried.clear()
                         session.streams.open(address).has_served_watch = True
-                        if response.point != request.since:
-                            request.since = response.point
-                            yield response
+                        yield response
                 failure = error(Reason.STOPPED, f"{address} has ended it")
             except (aio.AioRpcError, asyncio.CancelledError) as problem:
                 failure = unary.failure_of(session, address, problem)
@@ -84,6 +98,8 @@ class RemoteDevices:
                 stream.cancel()
             session.check_usable()
             if is_new and failure.field == "limits.watches":  # its place may never become free
+                raise failure
+            if failure.field == "method" and tried.union([address]).issuperset(known):
                 raise failure
             attempts = attempts or retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=False)
             decision = attempts.failed(failure, now=0.0, jitter=random.random())
@@ -93,6 +109,6 @@ class RemoteDevices:
                 pause_ms = 0.0
             else:
                 raise failure
-            log.info("the watch of %r resumes: %s", request.device, failure)
+            log.info("the watch of %r resumes: %s", name, failure)
             tried.add(address)
             await asyncio.sleep(pause_ms / 1000)

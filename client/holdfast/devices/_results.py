@@ -139,3 +139,96 @@ def _section(message: Any) -> Section:
     found.revision, found.point = message.revision, message.point
     found.stamps = {field.path: Stamp(field.revision, field.time_ms) for field in message.fields}
     return found
+
+
+@dataclass(frozen=True)
+class Doubt:
+    """Devices for which a condition has no clear answer. `str` gives it as a sentence.
+
+    Attributes:
+        about: the condition, or the path of `by`.
+        kind: "missing" and "incomparable" ones do not match. For "ambiguous" ones, numbers and versions give
+            different answers, as for "1.10" < 1.2: a stored text was taken as a version, a number as such.
+        device, value: one of them.
+    """
+
+    about: str
+    kind: str
+    count: int
+    device: str
+    value: Any
+
+    def __str__(self) -> str:
+        example = f"{self.device!r} with {patches.dumps(self.value)}"
+        outcome = {
+            "missing": f"left out without this field, such as {self.device!r}",
+            "incomparable": f"left out with a value that cannot be compared, such as {example}",
+            "ambiguous": f"ordered as {'versions' if isinstance(self.value, str) else 'numbers'}, although"
+            f" {'numbers' if isinstance(self.value, str) else 'versions'} would differ, such as {example}",
+        }[self.kind]
+        return patches.printable(f"{self.about}: {self.count} device{'s' * (self.count != 1)} {outcome}")
+
+
+@dataclass(frozen=True)
+class Counts:
+    """How many devices meet the conditions.
+
+    Attributes:
+        groups: pairs of a value and its count, the largest count first. None stands for a missing field. If
+            `by` is a list, each value is a tuple.
+        age_ms: from a mirror: how old the documents may be. 0: they are from the primary.
+    """
+
+    total: int
+    groups: list[tuple[Any, int]]
+    doubts: list[Doubt]
+    age_ms: int = 0
+
+    def __bool__(self) -> bool:
+        return self.total > 0
+
+
+@dataclass(frozen=True)
+class FleetChange:
+    """One change of a device's document.
+
+    Attributes:
+        desired, reported, labels: patches with the fields that got another value; None for deleted ones.
+        created: the patches are the whole sections.
+        revision: rises with each write of the document.
+    """
+
+    device: str
+    desired: dict[str, Any]
+    reported: dict[str, Any]
+    labels: dict[str, Any]
+    created: bool
+    deleted: bool
+    revision: int
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """The new values by path, such as "reported/net/mtu"."""
+        sections = {"desired": self.desired, "reported": self.reported, "labels": self.labels}
+        found = patches.fields({name: patch for name, patch in sections.items() if patch})
+        return {patches.pointer(path)[1:]: value for path, value in found.items()}
+
+
+def doubt_of(message: Any) -> Doubt:
+    kind = message.Kind.Name(message.kind).removeprefix("KIND_").lower()
+    return Doubt(message.about, kind, message.count, message.device, json.loads(message.value))
+
+
+def counts_of(message: Any, age_ms: int, *, by_one: bool) -> Counts:
+    groups = [(tuple(map(json.loads, group.values)), group.count) for group in message.groups]
+    named = [(values[0] if by_one else values, count) for values, count in groups]
+    return Counts(message.total, named, [*map(doubt_of, message.doubts)], age_ms)
+
+
+def fleet_change_of(message: Any) -> FleetChange:
+    desired, reported, labels = (
+        json.loads(patch or "{}") for patch in (message.desired, message.reported, message.labels)
+    )
+    return FleetChange(
+        message.device, desired, reported, labels, message.created, message.deleted, message.revision
+    )

@@ -923,6 +923,7 @@ class Scan(_message.Message):
     LEVEL_FIELD_NUMBER: _builtins.int
     BOUND_MS_FIELD_NUMBER: _builtins.int
     OR_LINEARIZABLE_FIELD_NUMBER: _builtins.int
+    DEVICE_SEARCH_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """Maximum number of keys in the page, 1..1000. 0: 100. A page also ends at 1 MiB of values."""
     keys_only: _builtins.bool
@@ -931,6 +932,8 @@ class Scan(_message.Message):
     """As Get."""
     bound_ms: _builtins.int
     or_linearizable: _builtins.bool
+    device_search: _builtins.bytes
+    """Between nodes, for Devices.Find and Count: a DeviceSearch. Older nodes refuse it."""
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """Which keys. Absent: all of the namespace."""
@@ -944,10 +947,11 @@ class Scan(_message.Message):
         level: _types_pb2.Level.ValueType = ...,
         bound_ms: _builtins.int = ...,
         or_linearizable: _builtins.bool = ...,
+        device_search: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["range", b"range"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "from", b"from", "keys_only", b"keys_only", "level", b"level", "limit", b"limit", "or_linearizable", b"or_linearizable", "range", b"range"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "device_search", b"device_search", "from", b"from", "keys_only", b"keys_only", "level", b"level", "limit", b"limit", "or_linearizable", b"or_linearizable", "range", b"range"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1579,8 +1583,11 @@ class ScanPage(_message.Message):
 
     ITEMS_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
+    DEVICE_TALLY_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Send this as Scan.from to read the next page. Empty: the scan has ended."""
+    device_tally: _builtins.bytes
+    """See Scan.device_search."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyValue]: ...
     def __init__(
@@ -1588,10 +1595,11 @@ class ScanPage(_message.Message):
         *,
         items: _abc.Iterable[Global___KeyValue] | None = ...,
         next: _builtins.bytes = ...,
+        device_tally: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device_tally", b"device_tally", "items", b"items", "next", b"next"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from holdfast.v1 import devices_pb2 as _devices_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -147,3 +148,35 @@ class DeviceRecord(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__heard_ms) -> _WhichOneofReturnType__heard_ms | None: ...
 
 Global___DeviceRecord: _TypeAlias = DeviceRecord  # noqa: Y015
+
+@_typing.final
+class DeviceSearch(_message.Message):
+    """What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SELECTION_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    limit: _builtins.int
+    """The page ends after so many matches, which are its items. 0: they are only counted."""
+    @_builtins.property
+    def selection(self) -> _devices_pb2.DeviceSelection:
+        """The range of the scan stands for its prefix."""
+
+    @_builtins.property
+    def by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        selection: _devices_pb2.DeviceSelection | None = ...,
+        by: _abc.Iterable[_builtins.str] | None = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "selection", b"selection"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceSearch: _TypeAlias = DeviceSearch  # noqa: Y015

@@ -496,7 +496,7 @@ class DeviceSelection(_message.Message):
                      are ordered by character, but their runs of digits as numbers.
           has        The array has this element.
           in         VALUE is an array, which has the field's value.
-        A device does not match if its field is missing or cannot be compared with VALUE.
+        A device does not match if its field is missing or cannot be compared with VALUE. Responses tell of such devices.
         """
 
     def __init__(
@@ -583,7 +583,7 @@ Global___DevicesListRequest: _TypeAlias = DevicesListRequest  # noqa: Y015
 
 @_typing.final
 class DevicesListResponse(_message.Message):
-    """In a hashed namespace in no useful order. A page also ends at 1 MiB or 2000 examined keys, so it may be empty."""
+    """In a hashed namespace in no useful order. A page also ends at 1 MiB or after some time, so it may be empty."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -610,6 +610,329 @@ class DevicesListResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DevicesListResponse: _TypeAlias = DevicesListResponse  # noqa: Y015
+
+@_typing.final
+class DevicesFindRequest(_message.Message):
+    """As List."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SELECTION_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    limit: _builtins.int
+    page: _builtins.bytes
+    @_builtins.property
+    def selection(self) -> Global___DeviceSelection: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        selection: Global___DeviceSelection | None = ...,
+        limit: _builtins.int = ...,
+        page: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesFindRequest: _TypeAlias = DevicesFindRequest  # noqa: Y015
+
+@_typing.final
+class DevicesFindResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DOCUMENTS_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    DOUBTS_FIELD_NUMBER: _builtins.int
+    next: _builtins.bytes
+    age_ms: _builtins.int
+    @_builtins.property
+    def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]: ...
+    @_builtins.property
+    def doubts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDoubt]:
+        """Of this page."""
+
+    def __init__(
+        self,
+        *,
+        documents: _abc.Iterable[Global___DeviceDocument] | None = ...,
+        next: _builtins.bytes = ...,
+        age_ms: _builtins.int = ...,
+        doubts: _abc.Iterable[Global___DeviceDoubt] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "documents", b"documents", "doubts", b"doubts", "next", b"next"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesFindResponse: _TypeAlias = DevicesFindResponse  # noqa: Y015
+
+@_typing.final
+class DeviceDoubt(_message.Message):
+    """Devices for which a condition has no clear answer, and which no other condition excludes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DeviceDoubt._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        KIND_UNSPECIFIED: DeviceDoubt._Kind.ValueType  # 0
+        KIND_MISSING: DeviceDoubt._Kind.ValueType  # 1
+        """They lack the field, and do not match."""
+        KIND_INCOMPARABLE: DeviceDoubt._Kind.ValueType  # 2
+        """Their value cannot be compared with VALUE, and they do not match. For a path of `by`: it has more than 256 bytes,
+        and they are in no group.
+        """
+        KIND_AMBIGUOUS: DeviceDoubt._Kind.ValueType  # 3
+        """Numbers and versions give different answers, as for "1.10" < 1.2. A stored text was taken as a version, and a
+        stored number as a number.
+        """
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    KIND_UNSPECIFIED: DeviceDoubt.Kind.ValueType  # 0
+    KIND_MISSING: DeviceDoubt.Kind.ValueType  # 1
+    """They lack the field, and do not match."""
+    KIND_INCOMPARABLE: DeviceDoubt.Kind.ValueType  # 2
+    """Their value cannot be compared with VALUE, and they do not match. For a path of `by`: it has more than 256 bytes,
+    and they are in no group.
+    """
+    KIND_AMBIGUOUS: DeviceDoubt.Kind.ValueType  # 3
+    """Numbers and versions give different answers, as for "1.10" < 1.2. A stored text was taken as a version, and a
+    stored number as a number.
+    """
+
+    ABOUT_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    about: _builtins.str
+    """The condition or path."""
+    kind: Global___DeviceDoubt.Kind.ValueType
+    count: _builtins.int
+    device: _builtins.str
+    """One of the devices, and its value as JSON."""
+    value: _builtins.str
+    def __init__(
+        self,
+        *,
+        about: _builtins.str = ...,
+        kind: Global___DeviceDoubt.Kind.ValueType = ...,
+        count: _builtins.int = ...,
+        device: _builtins.str = ...,
+        value: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "count", b"count", "device", b"device", "kind", b"kind", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceDoubt: _TypeAlias = DeviceDoubt  # noqa: Y015
+
+@_typing.final
+class DevicesCountRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SELECTION_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    PAGED_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    paged: _builtins.bool
+    """Answer soon with a part, and let the caller add the parts up. Otherwise the whole count must fit the deadline."""
+    page: _builtins.bytes
+    """`next` of the part before."""
+    @_builtins.property
+    def selection(self) -> Global___DeviceSelection: ...
+    @_builtins.property
+    def by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """At most 4 paths, such as "reported/firmware". More than 1000 groups are INVALID."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        selection: Global___DeviceSelection | None = ...,
+        by: _abc.Iterable[_builtins.str] | None = ...,
+        paged: _builtins.bool = ...,
+        page: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "namespace", b"namespace", "page", b"page", "paged", b"paged", "selection", b"selection"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesCountRequest: _TypeAlias = DevicesCountRequest  # noqa: Y015
+
+@_typing.final
+class DevicesCountResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Group(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        VALUES_FIELD_NUMBER: _builtins.int
+        COUNT_FIELD_NUMBER: _builtins.int
+        count: _builtins.int
+        @_builtins.property
+        def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """JSON, one for each path of `by`. null: the field is missing. 1 and 1.0 are the same."""
+
+        def __init__(
+            self,
+            *,
+            values: _abc.Iterable[_builtins.str] | None = ...,
+            count: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "values", b"values"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TOTAL_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    DOUBTS_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    total: _builtins.int
+    next: _builtins.bytes
+    """Only with `paged`. Empty: this is the last part."""
+    age_ms: _builtins.int
+    """See Devices."""
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___DevicesCountResponse.Group]:
+        """The largest first."""
+
+    @_builtins.property
+    def doubts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDoubt]: ...
+    def __init__(
+        self,
+        *,
+        total: _builtins.int = ...,
+        groups: _abc.Iterable[Global___DevicesCountResponse.Group] | None = ...,
+        doubts: _abc.Iterable[Global___DeviceDoubt] | None = ...,
+        next: _builtins.bytes = ...,
+        age_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "doubts", b"doubts", "groups", b"groups", "next", b"next", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesCountResponse: _TypeAlias = DevicesCountResponse  # noqa: Y015
+
+@_typing.final
+class DevicesWatchFleetRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    POINT_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    prefix: _builtins.str
+    """Of the names."""
+    point: _builtins.str
+    """Of the last response that was handled, with the same prefix. Empty: all changes after the first response."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        point: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "point", b"point", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesWatchFleetRequest: _TypeAlias = DevicesWatchFleetRequest  # noqa: Y015
+
+@_typing.final
+class DevicesWatchFleetResponse(_message.Message):
+    """Without changes, one comes at least every 6 s."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    POINT_FIELD_NUMBER: _builtins.int
+    point: _builtins.str
+    """Where to resume. If the changes of one moment exceed 1 MiB, only their last response has a new point."""
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___FleetChange]:
+        """Those of one device are in order."""
+
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___FleetChange] | None = ...,
+        point: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "point", b"point"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesWatchFleetResponse: _TypeAlias = DevicesWatchFleetResponse  # noqa: Y015
+
+@_typing.final
+class FleetChange(_message.Message):
+    """One write that has changed a value, or created or deleted a document."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEVICE_FIELD_NUMBER: _builtins.int
+    DESIRED_FIELD_NUMBER: _builtins.int
+    REPORTED_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    device: _builtins.str
+    desired: _builtins.str
+    """Patches with exactly the fields that got another value or were deleted. Empty: none."""
+    reported: _builtins.str
+    labels: _builtins.str
+    created: _builtins.bool
+    """The patches are the whole sections. Also if the earlier document is not known, as after a very large write of keys."""
+    deleted: _builtins.bool
+    revision: _builtins.int
+    """Rises with each write of the document."""
+    def __init__(
+        self,
+        *,
+        device: _builtins.str = ...,
+        desired: _builtins.str = ...,
+        reported: _builtins.str = ...,
+        labels: _builtins.str = ...,
+        created: _builtins.bool = ...,
+        deleted: _builtins.bool = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created", "deleted", b"deleted", "desired", b"desired", "device", b"device", "labels", b"labels", "reported", b"reported", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FleetChange: _TypeAlias = FleetChange  # noqa: Y015
 
 @_typing.final
 class DevicesSyncRequest(_message.Message):

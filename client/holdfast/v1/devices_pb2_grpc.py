@@ -38,7 +38,7 @@ class DevicesStub(object):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -65,6 +65,21 @@ class DevicesStub(object):
                 '/holdfast.v1.Devices/List',
                 request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesListRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesListResponse.FromString,
+                _registered_method=True)
+        self.Find = channel.unary_unary(
+                '/holdfast.v1.Devices/Find',
+                request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesFindRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesFindResponse.FromString,
+                _registered_method=True)
+        self.Count = channel.unary_unary(
+                '/holdfast.v1.Devices/Count',
+                request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesCountRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesCountResponse.FromString,
+                _registered_method=True)
+        self.WatchFleet = channel.unary_stream(
+                '/holdfast.v1.Devices/WatchFleet',
+                request_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesWatchFleetRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesWatchFleetResponse.FromString,
                 _registered_method=True)
         self.Sync = channel.unary_unary(
                 '/holdfast.v1.Devices/Sync',
@@ -106,7 +121,7 @@ class DevicesServicer(object):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -127,7 +142,30 @@ class DevicesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
+        """Find without `where`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Find(self, request, context):
+        """These two examine the documents at their shards, one range after the other. So they are no snapshot, but see each
+        device that exists throughout exactly once. They need READ on the prefix. Older nodes answer UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Count(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchFleet(self, request, context):
+        """Which fields of which devices change. It needs READ on the prefix. After UNAVAILABLE, call any node with the last
+        point. COMPACTED: the changes since the point are no longer kept.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -190,6 +228,21 @@ def add_DevicesServicer_to_server(servicer, server):
                     request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesListRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesListResponse.SerializeToString,
             ),
+            'Find': grpc.unary_unary_rpc_method_handler(
+                    servicer.Find,
+                    request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesFindRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesFindResponse.SerializeToString,
+            ),
+            'Count': grpc.unary_unary_rpc_method_handler(
+                    servicer.Count,
+                    request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesCountRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesCountResponse.SerializeToString,
+            ),
+            'WatchFleet': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchFleet,
+                    request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesWatchFleetRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_devices__pb2.DevicesWatchFleetResponse.SerializeToString,
+            ),
             'Sync': grpc.unary_unary_rpc_method_handler(
                     servicer.Sync,
                     request_deserializer=holdfast_dot_v1_dot_devices__pb2.DevicesSyncRequest.FromString,
@@ -236,7 +289,7 @@ class Devices(object):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -314,6 +367,87 @@ class Devices(object):
             '/holdfast.v1.Devices/List',
             holdfast_dot_v1_dot_devices__pb2.DevicesListRequest.SerializeToString,
             holdfast_dot_v1_dot_devices__pb2.DevicesListResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Find(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Devices/Find',
+            holdfast_dot_v1_dot_devices__pb2.DevicesFindRequest.SerializeToString,
+            holdfast_dot_v1_dot_devices__pb2.DevicesFindResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Count(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Devices/Count',
+            holdfast_dot_v1_dot_devices__pb2.DevicesCountRequest.SerializeToString,
+            holdfast_dot_v1_dot_devices__pb2.DevicesCountResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchFleet(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/holdfast.v1.Devices/WatchFleet',
+            holdfast_dot_v1_dot_devices__pb2.DevicesWatchFleetRequest.SerializeToString,
+            holdfast_dot_v1_dot_devices__pb2.DevicesWatchFleetResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -34,7 +34,7 @@ class DevicesStub:
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -49,6 +49,16 @@ class DevicesStub:
     """Patches sections. Creates the document if there is none."""
     Get: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetRequest, _devices_pb2.DevicesGetResponse]
     List: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesListRequest, _devices_pb2.DevicesListResponse]
+    """Find without `where`."""
+    Find: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesFindRequest, _devices_pb2.DevicesFindResponse]
+    """These two examine the documents at their shards, one range after the other. So they are no snapshot, but see each
+    device that exists throughout exactly once. They need READ on the prefix. Older nodes answer UNIMPLEMENTED.
+    """
+    Count: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesCountRequest, _devices_pb2.DevicesCountResponse]
+    WatchFleet: _grpc.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchFleetRequest, _devices_pb2.DevicesWatchFleetResponse]
+    """Which fields of which devices change. It needs READ on the prefix. After UNAVAILABLE, call any node with the last
+    point. COMPACTED: the changes since the point are no longer kept.
+    """
     Sync: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]
     """The call of a device: stores its report, and returns what it has missed. Creates the document if there is none."""
     Watch: _grpc.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]
@@ -69,7 +79,7 @@ class DevicesAsyncStub(DevicesStub):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -81,6 +91,16 @@ class DevicesAsyncStub(DevicesStub):
     """Patches sections. Creates the document if there is none."""
     Get: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetRequest, _devices_pb2.DevicesGetResponse]  # type: ignore[assignment]
     List: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesListRequest, _devices_pb2.DevicesListResponse]  # type: ignore[assignment]
+    """Find without `where`."""
+    Find: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesFindRequest, _devices_pb2.DevicesFindResponse]  # type: ignore[assignment]
+    """These two examine the documents at their shards, one range after the other. So they are no snapshot, but see each
+    device that exists throughout exactly once. They need READ on the prefix. Older nodes answer UNIMPLEMENTED.
+    """
+    Count: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesCountRequest, _devices_pb2.DevicesCountResponse]  # type: ignore[assignment]
+    WatchFleet: _aio.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchFleetRequest, _devices_pb2.DevicesWatchFleetResponse]  # type: ignore[assignment]
+    """Which fields of which devices change. It needs READ on the prefix. After UNAVAILABLE, call any node with the last
+    point. COMPACTED: the changes since the point are no longer kept.
+    """
     Sync: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesSyncRequest, _devices_pb2.DevicesSyncResponse]  # type: ignore[assignment]
     """The call of a device: stores its report, and returns what it has missed. Creates the document if there is none."""
     Watch: _aio.UnaryStreamMultiCallable[_devices_pb2.DevicesWatchRequest, _devices_pb2.DevicesWatchResponse]  # type: ignore[assignment]
@@ -100,7 +120,7 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..128 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -127,7 +147,35 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _devices_pb2.DevicesListRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_devices_pb2.DevicesListResponse, _abc.Awaitable[_devices_pb2.DevicesListResponse]]: ...
+    ) -> _typing.Union[_devices_pb2.DevicesListResponse, _abc.Awaitable[_devices_pb2.DevicesListResponse]]:
+        """Find without `where`."""
+
+    @_abc_1.abstractmethod
+    def Find(
+        self,
+        request: _devices_pb2.DevicesFindRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_devices_pb2.DevicesFindResponse, _abc.Awaitable[_devices_pb2.DevicesFindResponse]]:
+        """These two examine the documents at their shards, one range after the other. So they are no snapshot, but see each
+        device that exists throughout exactly once. They need READ on the prefix. Older nodes answer UNIMPLEMENTED.
+        """
+
+    @_abc_1.abstractmethod
+    def Count(
+        self,
+        request: _devices_pb2.DevicesCountRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_devices_pb2.DevicesCountResponse, _abc.Awaitable[_devices_pb2.DevicesCountResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def WatchFleet(
+        self,
+        request: _devices_pb2.DevicesWatchFleetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_devices_pb2.DevicesWatchFleetResponse], _abc.AsyncIterator[_devices_pb2.DevicesWatchFleetResponse]]:
+        """Which fields of which devices change. It needs READ on the prefix. After UNAVAILABLE, call any node with the last
+        point. COMPACTED: the changes since the point are no longer kept.
+        """
 
     @_abc_1.abstractmethod
     def Sync(

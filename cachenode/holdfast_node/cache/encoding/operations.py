@@ -381,7 +381,7 @@ def _decode_scan(sequence: int, message: pb.Operation, _: bytes, units: Units | 
     level, bound_ms, or_linearizable = checked_level("scan.", part.level, part.bound_ms, part.or_linearizable)
     return Op(
         sequence, SCAN, b"", level=level, bound_ms=bound_ms, or_linearizable=or_linearizable,
-        range=span, limit=limit, keys_only=part.keys_only, among=among,
+        range=span, limit=limit, keys_only=part.keys_only, among=among, device_search=part.device_search,
     )  # fmt: skip
 
 

@@ -5,21 +5,28 @@ Invariant: a value is never put into an order that it does not have. It gets a `
 
 from __future__ import annotations
 
-import enum
 import json
 import operator
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from holdfast._shared.documents import patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import HoldfastError
+from holdfast.v1.devices_pb2 import DeviceDoubt
 
 ROOTS: Final = ("desired", "reported", "labels", "delta")
 BYTES_MAX: Final = 1024
 ORDERED_CHARS_MAX: Final = 128
 """A longer text has no order, which limits the work for one value."""
+VERDICTS_MAX: Final = 1000
+"""Kept for texts, because a fleet has few different versions."""
+
+Doubt: TypeAlias = "DeviceDoubt.Kind.ValueType"
+Verdict = tuple[bool, Doubt]
+CLEAR, MISSING = DeviceDoubt.KIND_UNSPECIFIED, DeviceDoubt.KIND_MISSING
+INCOMPARABLE, AMBIGUOUS = DeviceDoubt.KIND_INCOMPARABLE, DeviceDoubt.KIND_AMBIGUOUS
 
 _ORDERS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
@@ -31,13 +38,6 @@ _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _WORD: Final = re.compile(r"[^\s\"'`<>=!~^&|,;*?()]+")
 _VERSION: Final = re.compile(r"[vV]?([0-9]+$|[0-9]+(?:\.[0-9]+)+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.-]+)?")
 _DIGITS: Final = re.compile("([0-9]+)")
-
-
-class Doubt(enum.Enum):
-    """Why a condition could not judge a value. The device does not match."""
-
-    MISSING = "missing"
-    INCOMPARABLE = "incomparable"
 
 
 def path_of(text: str, field: str) -> patches.Path:
@@ -102,7 +102,11 @@ def _version(text: str) -> tuple[Any, ...] | None:
 
 def _is_same(one: Any, other: Any) -> bool:
     """As for the delta: 1 equals 1.0, but not true."""
-    return not patches.delta({"": one}, {"": other})
+    if one != other:
+        return False
+    if type(one) in (list, dict):
+        return not patches.delta({"": [one]}, {"": [other]})
+    return (type(one) is bool) == (type(other) is bool)
 
 
 class Condition:
@@ -124,8 +128,10 @@ class Condition:
         self.path = path_of(found[1], "where")
         self._operator = "=" if found[2] == "==" else found[2] or found[3]
         self._value, self._word = self._literal(found[4])
+        self._text = found[4] if type(self._value) is bool else self._word  # labels can only be "true"
         if self._operator == "in" and type(self._value) is not list:
             raise self._refusal('needs a JSON array after `in`, such as ["eco","off"]')
+        self._verdicts: dict[str, Verdict] = {}
         if self._operator in _ORDERS:
             if self._word is None or len(self._word) > ORDERED_CHARS_MAX:
                 raise self._refusal(f"only numbers and texts of {ORDERED_CHARS_MAX} characters have an order")
@@ -148,37 +154,59 @@ class Condition:
             )
         return text, text
 
-    def judge(self, value: Any) -> bool | Doubt:
-        """Whether the value meets the condition. None: the field is missing."""
+    def judge(self, value: Any) -> Verdict:
+        """Whether the value meets the condition, and why that may be doubted. None: the field is missing."""
+        if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
+            return self._verdict(value)
+        if (verdict := self._verdicts.get(value)) is None:
+            if len(self._verdicts) >= VERDICTS_MAX:
+                self._verdicts.clear()
+            verdict = self._verdicts[value] = self._verdict(value)
+        return verdict
+
+    def _verdict(self, value: Any) -> Verdict:
         kind, wanted = self._operator, self._value
         if value is None and wanted is not None and not (kind == "in" and None in wanted):
-            return Doubt.MISSING
-        if kind == "in":
-            return any(_is_same(each, value) for each in wanted)
+            return False, MISSING
         if kind in _ORDERS:
             return self._in_order(value)
         if kind == "has":
-            return any(map(self._equals, value)) if type(value) is list else Doubt.INCOMPARABLE
-        if type(value) in (list, dict) and type(wanted) not in (type(value), type(None)):
-            return Doubt.INCOMPARABLE
-        return self._equals(value) == (kind == "=")
+            return (self._is_among(value), CLEAR) if type(value) is list else (False, INCOMPARABLE)
+        if kind == "in":
+            holds = value in wanted and any(_is_same(each, value) for each in wanted if each == value)
+            alike = wanted
+        else:
+            holds, alike = self._is_among([value]) == (kind == "="), [wanted]
+        is_comparable = type(value) not in (list, dict) or wanted is None or type(value) in map(type, alike)
+        return (holds, CLEAR) if is_comparable else (False, INCOMPARABLE)
 
-    def _equals(self, value: Any) -> bool:
-        if type(value) is str:  # labels are texts, so true finds "true" too
-            return value == (patches.dumps(self._value) if type(self._value) is bool else self._word)
-        return _is_same(self._value, value)
+    def _is_among(self, values: list[Any]) -> bool:
+        if self._text is not None and self._text in values:
+            return True
+        return any(_is_same(self._value, each) for each in values if each == self._value)
 
-    def _in_order(self, value: Any) -> bool | Doubt:
+    def _in_order(self, value: Any) -> Verdict:
         holds, is_number = _ORDERS[self._operator], type(self._value) in (int, float)
         if type(value) in (int, float) and is_number:
-            return holds(value, self._value)
+            verdict = holds(value, self._value)
+            # Whoever writes 1.10 may mean a version.
+            may_differ = type(value) is float and self._word != str(self._value)
+            is_clear = not may_differ or self._as_version(str(value)) in (None, verdict)
+            return verdict, CLEAR if is_clear else AMBIGUOUS
         if type(value) is int:
             value = str(value)  # 2 is a version. The number 1.1 is none, because it may have been 1.10.
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
-            return Doubt.INCOMPARABLE
-        version = _version(value)
-        if version is not None and self._version is not None:
-            return holds(version, self._version)
-        if version is None and self._version is None and not is_number:
-            return holds(_natural(value), self._natural)
-        return Doubt.INCOMPARABLE
+            return False, INCOMPARABLE
+        if (as_version := self._as_version(value)) is not None:
+            may_differ = is_number and value.replace(".", "", 1).isdigit()
+            is_clear = not may_differ or holds(float(value), self._value) == as_version
+            return as_version, CLEAR if is_clear else AMBIGUOUS
+        if is_number and _NUMBER.fullmatch(value):  # one of the two is negative, or has an exponent
+            return holds(float(value), self._value), CLEAR
+        is_text = not (is_number or self._version or _version(value))
+        return (holds(_natural(value), self._natural), CLEAR) if is_text else (False, INCOMPARABLE)
+
+    def _as_version(self, text: str) -> bool | None:
+        """None: one of the two is no version."""
+        version = self._version and _version(text)
+        return _ORDERS[self._operator](version, self._version) if version else None

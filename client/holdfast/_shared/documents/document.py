@@ -32,7 +32,7 @@ TRANSIT_MS: Final = 1000
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
 
 
-def _unpacked(value: bytes) -> bytes:
+def unpacked(value: bytes) -> bytes:
     data = value[len(PLAIN) :]
     if value.startswith(DEFLATED):
         unpacker = zlib.decompressobj(-12)
@@ -63,7 +63,7 @@ class Document:
         """
         self.device, self.key_revision, self.now_ms = device, key_revision, now_ms
         try:
-            self.record = record = DeviceRecord.FromString(_unpacked(value))
+            self.record = record = DeviceRecord.FromString(unpacked(value))
         except (DecodeError, zlib.error):
             raise self._foreign() from None
         if not key_revision:

@@ -13,12 +13,14 @@ from typing import Any, Final, Protocol
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import patches, schema
-from holdfast._shared.documents.document import HEARD_EVERY_MS, SECTIONS, Document
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.search import Search, Tally
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast.errors import HoldfastError, Reason, RefusedError, error
+from holdfast.errors import DeadlineError, HoldfastError, Reason, RefusedError, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceSearch
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
@@ -29,7 +31,9 @@ _BYTES_MAX: Final = {
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
 PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
-SCAN_KEYS, SCANS_A_PAGE = 100, 20  # other work runs between two scans
+PAGE_SCANS, PAGE_MS = 20, 250
+SCAN_KEYS, SEARCH_KEYS = 100, 500
+"""That one scan returns, and that it examines at a shard. Other work runs between two scans."""
 _FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
@@ -46,6 +50,10 @@ class Store(Protocol):
     @property
     def has_queues(self) -> bool:
         """Whether the cluster has the feature level of change queues."""
+
+    @property
+    def searches_at_shards(self) -> bool:
+        """Whether all nodes know `Scan.device_search`."""
 
     @property
     def elapsed_ms(self) -> int:
@@ -201,40 +209,75 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
     return pb.DevicesDeleteResponse()
 
 
-async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesListResponse:
+async def _scan(
+    store: Store, asked: DeviceSearch, search: Search, start: bytes, tally: Tally
+) -> tuple[list[cache.KeyValue], bytes]:
+    """Examines the next documents. Returns the matches, and where to go on; empty: at the end.
+
+    That is a place in the namespace, not in a shard. So no split, merge or retry lets a key count twice.
+    """
+    if len(start) > 2 * KEY_BYTES_MAX:
+        raise invalid("page", "must be `next` of the page before")
+    scan: Any = {"range": {"prefix": asked.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
+    if is_at_shard := store.searches_at_shards:
+        scan["device_search"] = asked.SerializeToString()
+        scan["limit"] = SCAN_KEYS if asked.limit and search.selection.is_open else SEARCH_KEYS
+    page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+    items = page.items[:]
+    if is_at_shard:
+        tally.add(pb.DevicesCountResponse.FromString(page.device_tally))
+        return items, page.next
+    found = search.run([(item.key, item.value) for item in items], store.now_ms, asked.limit)
+    tally.add(found.tally)
+    rest = items[found.examined :]
+    return [items[at] for at in found.matches], store.place_of(rest[0].key) if rest else page.next
+
+
+async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindResponse:
     if request.limit > PAGE_MAX:
         raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
-    if len(request.page) > 2 * KEY_BYTES_MAX:
-        raise invalid("page", "must be `next` of the page before")
-    patches.check_count(len(request.labels), "labels")
-    response, size, labels = pb.DevicesListResponse(next=request.page), 0, dict(request.labels)
-    for _ in range(SCANS_A_PAGE):
-        scan: Any = {"range": {"prefix": request.prefix.encode()}, "limit": SCAN_KEYS, "from": response.next}
-        page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
-        for item in page.items:
-            if len(response.documents) >= (request.limit or PAGE_DEFAULT) or size >= PAGE_BYTES:
-                response.next = store.place_of(item.key)
-                return response
-            with suppress(RefusedError, UnicodeDecodeError):  # another kind of key
+    search, tally = Search(asked := DeviceSearch(selection=request.selection)), Tally()
+    response, size, limit = pb.DevicesFindResponse(next=request.page), 0, request.limit or PAGE_DEFAULT
+    for _ in range(PAGE_SCANS):
+        asked.limit = min(SCAN_KEYS, limit - len(response.documents))
+        items, response.next = await _scan(store, asked, search, response.next, tally)
+        for item in items:
+            with suppress(RefusedError):  # it is damaged
                 document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
                 size += document.record.ByteSize()
-                if _matches(document, request, labels):
-                    response.documents.append(document.message(with_fields=False))
-        response.next = page.next
-        if not page.next:
+                response.documents.append(document.message(with_fields=False))
+        is_full = len(response.documents) >= limit or size >= PAGE_BYTES
+        if is_full or not response.next or store.elapsed_ms >= PAGE_MS:
             break
+    response.doubts.extend(tally.message().doubts)
     return response
 
 
-def _matches(document: Document, request: pb.DevicesListRequest, labels: dict[str, str]) -> bool:
-    return (
-        not (
-            request.silent_ms
-            and document.heard_ms > max(0, document.now_ms - request.silent_ms - HEARD_EVERY_MS)
-        )
-        and (not labels or labels.items() <= document.values("labels").items())
-        and (not request.differs or bool(document.delta()))
+async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesListResponse:
+    selection = pb.DeviceSelection(
+        prefix=request.prefix, labels=request.labels, differs=request.differs, silent_ms=request.silent_ms
     )
+    found = await find(
+        store, pb.DevicesFindRequest(selection=selection, limit=request.limit, page=request.page)
+    )
+    return pb.DevicesListResponse(documents=found.documents, next=found.next)
+
+
+async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
+    search, tally = Search(asked := DeviceSearch(selection=request.selection, by=request.by)), Tally()
+    start = request.page
+    while True:
+        try:
+            _, start = await _scan(store, asked, search, start, tally)
+        except DeadlineError:
+            if request.paged or start == request.page:
+                raise
+            message = f"the deadline passed after {tally.total} devices: give it more time, or set `paged`"
+            raise error(Reason.DEADLINE, message) from None
+        if not start or (request.paged and store.elapsed_ms >= PAGE_MS):
+            response = tally.message()
+            response.next = start
+            return response
 
 
 async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaResponse:
@@ -254,9 +297,12 @@ UNARY: Final[dict[str, Callable[[Store, Any], Awaitable[Any]]]] = {
     "Update": update,
     "Get": get,
     "List": list_page,
+    "Find": find,
+    "Count": count,
     "Sync": sync,
     "Delete": delete,
     "GetSchema": get_schema,
     "SetSchema": set_schema,
 }
+SEARCHES: Final = frozenset(("List", "Find", "Count"))
 WRITES: Final = frozenset(("Update", "Sync", "Delete", "SetSchema"))

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import json
+from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
 
+from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.conditions import Condition, value_at
+from holdfast._shared.documents.conditions import Condition, Doubt, value_at
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
 from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord
 
 CONDITIONS_MAX: Final = 16
-PREFIX_BYTES_MAX: Final = 128
+BYTES_MAX: Final = 128 << 10
+DAMAGE: Final = (ValueError, TypeError, AttributeError, StopIteration, RecursionError)
+"""What reading a damaged record raises."""
+
+Doubts = list[tuple[str, Doubt, Any]]
+"""Each has a condition or path, and the value that it has met."""
+
+_scan_value: Final = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
 
 
 def texts_of(given: object, name: str) -> list[str]:
@@ -47,31 +57,79 @@ def selection_of(
     return message
 
 
+def _delta(record: DeviceRecord) -> patches.Json:
+    return patches.delta(*(patches.loads(each.json or "{}") for each in (record.desired, record.reported)))
+
+
+def reader_of(path: patches.Path) -> Callable[[DeviceRecord], Any]:
+    """A function that gives the value at a path; None: there is none.
+
+    It mostly parses only that value. Stored JSON has no spaces, and quotes inside its strings are escaped.
+    So a name in quotes after `{` or `,` is that of a field, and is at the top if no inner object precedes it.
+    """
+    root, names, inner = path[0], path[1:], path[2:]
+    if root == "delta":
+        return lambda record: value_at(_delta(record), names)
+    label, is_plain = patches.dumps(names[0]) + ":", names[0][:1].isalnum()
+
+    def read(record: DeviceRecord) -> Any:
+        stored = getattr(record, root).json
+        if (at := stored.find(label)) < 0:
+            return None
+        if is_plain and stored[at - 1] in "{," and stored.rfind("{", 0, at) == 0:
+            value = _scan_value(stored, at + len(label))[0]
+            return value_at(value, inner) if inner else value
+        return value_at(patches.loads(stored), names)
+
+    return read
+
+
 class Selection:
-    """A checked selection."""
+    """A checked selection.
+
+    Attributes:
+        is_open: it has no condition but the prefix.
+    """
 
     def __init__(self, message: pb.DeviceSelection) -> None:
         """Raises INVALID."""
-        if (size := len(message.prefix.encode())) > PREFIX_BYTES_MAX:
-            raise invalid("prefix", f"has {size} bytes, at most {PREFIX_BYTES_MAX} are allowed")
+        if (size := len(message.prefix.encode())) > DEVICE_BYTES_MAX:
+            raise invalid("prefix", f"has {size} bytes, at most {DEVICE_BYTES_MAX} are allowed")
         if (count := len(message.where)) > CONDITIONS_MAX:
             raise invalid("where", f"has {count} conditions, at most {CONDITIONS_MAX} are allowed")
         patches.check_count(len(message.labels), "labels")
+        if (size := message.ByteSize()) > BYTES_MAX:
+            raise invalid("labels", f"make a selection of {size} bytes, at most {BYTES_MAX} are allowed")
         self._prefix, self._labels = message.prefix, dict(message.labels)
         self._differs, self._silent_ms = message.differs, message.silent_ms
-        self.conditions = [Condition(each) for each in message.where]
+        self.conditions = [Condition(each) for each in dict.fromkeys(message.where)]
+        self._readers = [(each, reader_of(each.path)) for each in self.conditions]
+        self.is_open = not (self._labels or self._differs or self._silent_ms or self.conditions)
 
     def matches(self, document: Document) -> bool:
-        """Raises WRONG_TYPE if the document is damaged."""
-        if self._silent_ms and document.heard_ms > max(0, document.now_ms - self._silent_ms - HEARD_EVERY_MS):
+        """Whether the selection has the device."""
+        try:
+            return (
+                document.device.startswith(self._prefix) and self.judge(document.record, document.now_ms)[0]
+            )
+        except DAMAGE:
             return False
-        for each in self.conditions:
-            root = each.path[0]
-            values = document.delta() if root == "delta" else document.values(root)
-            if each.judge(value_at(values, each.path[1:])) is not True:
-                return False
-        return (
-            document.device.startswith(self._prefix)
-            and (not self._labels or self._labels.items() <= document.values("labels").items())
-            and (not self._differs or bool(document.delta()))
-        )
+
+    def judge(self, record: DeviceRecord, now_ms: int) -> tuple[bool, Doubts]:
+        """Whether all but the prefix holds, and the doubts that may have decided that. Raises DAMAGE."""
+        is_heard = self._silent_ms and record.HasField("heard_ms")
+        if is_heard and record.created_ms + record.heard_ms > now_ms - self._silent_ms - HEARD_EVERY_MS:
+            return False, []
+        if self._labels and not self._labels.items() <= patches.loads(record.labels.json or "{}").items():
+            return False, []
+        is_match, doubts = True, []
+        for condition, read in self._readers:
+            holds, doubt = condition.judge(value := read(record))
+            if doubt:
+                doubts.append((condition.text, doubt, value))
+            elif not holds:
+                return False, []
+            is_match &= holds
+        if self._differs and not _delta(record):
+            return False, []
+        return is_match, doubts

@@ -1,0 +1,185 @@
+"""`holdfast device list` and `watch`: find and count the devices of a fleet, and follow their changes."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from holdfast._shared.documents import patches
+from holdfast.errors import HoldfastError, Reason
+
+from holdfast_cli.access.calls import Fields, time_text
+from holdfast_cli.commands import (
+    CommandError,
+    InterruptedCommandError,
+    Options,
+    cluster_options,
+    namespace_option,
+    note,
+    note_age,
+)
+from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.data.options import note_pattern
+from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
+from holdfast_cli.devices import showing
+from holdfast_cli.devices.selecting import selection_options
+from holdfast_cli.output import count_text, print_json, print_json_line, print_table
+
+if TYPE_CHECKING:
+    from holdfast import Client
+    from holdfast.devices import Device, Doubt, FleetChange
+
+ROWS_DEFAULT = 100
+LIST_EXAMPLES = """
+# Who lacks a setting
+$ holdfast device list --differs --label site=oslo -n fleet
+
+# Who has old firmware; how many have each
+$ holdfast device list --where 'reported/firmware<1.2' -n fleet
+$ holdfast device list --count-by reported/firmware -n fleet
+"""
+WATCH_EXAMPLES = """
+# Each changed field of each device, until Ctrl-C
+$ holdfast device watch -n fleet
+
+# As JSON; the next run continues where this one has ended
+$ holdfast device watch --prefix lamp- --resume ./fleet-point -o json -n fleet
+"""
+
+
+@selection_options
+@click.option(
+    "--limit", type=click.IntRange(min=1), help="At most so many. Default: 100 in a table, else all."
+)
+@click.option("--count", is_flag=True, help="Print only their number.")
+@click.option("--count-by", metavar="PATH", multiple=True, help="Count each value of this field. Up to 4.")
+@cluster_options
+@namespace_option
+def list_devices(
+    options: Options, selection: Fields, limit: int | None, count: bool, count_by: tuple[str, ...],
+    namespace: str,
+) -> None:  # fmt: skip
+    """Lists or counts devices. With -o json: one document a line.
+
+    A CONDITION is a PATH, one of = != < <= > >= has in, and a value. A PATH begins with desired/, reported/,
+    labels/ or delta/. Texts such as 1.10 are ordered as versions. PATH=null finds those without the field.
+    """
+    if count or count_by:
+        _count(options, namespace, selection, count_by, limit)
+        return
+    from holdfast._shared.documents.conditions import Condition, value_at  # they load protobuf
+
+    paths = [*dict.fromkeys(Condition(each).path for each in selection["where"])]
+    rows, ages_ms, doubts = [], set(), list["Doubt"]()
+
+    def row(device: Device) -> tuple[str, ...]:
+        values = (showing.cell(value_at(getattr(device, path[0]), path[1:])) for path in paths)
+        delta = showing.cut(",".join(map(patches.where, patches.fields(device.delta))))
+        name, heard = patches.printable(device.name), time_text(device.heard_ms or 0)
+        return name, heard, delta, showing.cut(showing.labels(device)), *values
+
+    async def work(client: Client) -> None:
+        seen = 0
+        async for each in client.devices.list(**selection, on_doubt=doubts.append):
+            if seen == (limit or (None if options.is_json else ROWS_DEFAULT)):
+                note(f"there are more than {count_text(seen, 'device')}: raise --limit")
+                break
+            seen += 1
+            ages_ms.add(each.age_ms)
+            if options.is_json:
+                print_json_line(showing.fields(each))
+            else:
+                rows.append(row(each))
+
+    ask_cluster(options, namespace, None, work)
+    note_age(ages_ms)
+    if not options.is_json:
+        print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS", *map(patches.where, paths)), sorted(rows))
+    for doubt in doubts:
+        note(str(doubt))
+
+
+def _count(
+    options: Options, namespace: str, selection: Fields, by: tuple[str, ...], limit: int | None
+) -> None:
+    found = ask_cluster(options, namespace, None, lambda client: client.devices.count(**selection, by=by))
+    note_age([found.age_ms])
+    groups = found.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
+    total = found.total if by else min(found.total, limit or found.total)
+    if options.is_json:
+        listed = [{"values": dict(zip(by, values, strict=True)), "count": count} for values, count in groups]
+        more = {"groups": listed} if by else {}
+        doubts = {"doubts": [vars(each) for each in found.doubts]} if found.doubts else {}
+        print_json({"count": total, **more, **doubts})
+    elif by:
+        rows = [(count, *map(showing.cell, values)) for values, count in groups]
+        print_table(("DEVICES", *map(patches.printable, by)), rows)
+    else:
+        print_json(total)
+    if total < found.total:
+        note(f"there are more than {count_text(total, 'device')}: raise --limit")
+    if len(groups) < len(found.groups):
+        note(f"there are {len(found.groups)} different values: raise --limit")
+    for doubt in found.doubts:
+        note(str(doubt))
+
+
+@click.option("--prefix", default="", help="Only names that start with this.")
+@click.option("--count", type=click.IntRange(min=1), help="Exit after this many changes.")
+@click.option(
+    "--resume", "file", type=StateFile(),
+    help="Store the position in this file. A later watch with it resumes there.",
+)  # fmt: skip
+@cluster_options
+@namespace_option
+def watch(options: Options, prefix: str, count: int | None, file: Path | None, namespace: str) -> None:
+    """Prints the changes of all devices as they happen.
+
+    Each line is a device, a field and its new value; null: it was deleted. A device that is only heard has
+    not changed. With -o json: one line for each change of a document.
+    """
+    note_pattern(prefix)
+    since = None if file is None else _read_point(file)
+
+    async def work(client: Client) -> None:
+        async with client.devices.watch_fleet(prefix, since) as changes:
+            note(f"watching the devices of {namespace} ...")
+            async with saving(file, lambda: changes.point, _write_point):
+                seen = 0
+                async for change in changes:
+                    _print_change(options, change)
+                    if (seen := seen + 1) == count:
+                        return
+
+    try:
+        with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
+            ask_cluster(options, namespace, None, work)
+    except HoldfastError as problem:
+        if file is not None and (problem.reason is Reason.COMPACTED or problem.field == "point"):
+            note(f"to watch from now on, delete {file}. `holdfast device list` shows the present documents")
+        raise
+
+
+def _read_point(file: Path) -> str | None:
+    content = read_state(file)
+    try:
+        return None if content is None else str(json.loads(content)["fleet_point"])
+    except (KeyError, TypeError, ValueError):
+        raise CommandError(f"{file} is not the position of a `device watch`: use another file") from None
+
+
+def _write_point(file: Path, point: str) -> None:
+    write_state(file, json.dumps({"fleet_point": point}).encode() + b"\n")
+
+
+def _print_change(options: Options, change: FleetChange) -> None:
+    if options.is_json:
+        print_json_line({**vars(change), "fields": [*change.fields]})
+        return
+    lines: list[tuple[Any, ...]] = [("created",)] * change.created + [("deleted",)] * change.deleted
+    lines += [(path, patches.dumps(value)) for path, value in change.fields.items()]
+    for line in lines:
+        click.echo("\t".join(map(patches.printable, (change.device, *line))))

@@ -1,0 +1,36 @@
+"""How the commands for devices print values and documents."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from holdfast._shared.documents import patches
+
+from holdfast_cli.access.calls import Fields
+
+if TYPE_CHECKING:
+    from holdfast.devices import Device
+
+CELL_CHARS_MAX = 60
+SECTIONS = ("desired", "reported", "labels")
+
+
+def cut(text: str) -> str:
+    return patches.printable(text[:CELL_CHARS_MAX] + "..." * (len(text) > CELL_CHARS_MAX))
+
+
+def cell(value: Any) -> str:
+    return "" if value is None else cut(patches.dumps(value))
+
+
+def labels(device: Device) -> str:
+    return patches.printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
+
+
+def fields(device: Device) -> Fields:
+    sections = {name: getattr(device, name) for name in SECTIONS}
+    return {
+        "device": device.name, **sections, "delta": device.delta,
+        "revisions": {name: section.revision for name, section in sections.items()},
+        "created_ms": device.created_ms, "heard_ms": device.heard_ms,
+    }  # fmt: skip

@@ -1,0 +1,53 @@
+"""What a write of a key has changed in a device's document, for the watch of a fleet.
+
+The values are compared, not the revisions of the fields: in a mirror or a copy, those are all new each time.
+"""
+
+from __future__ import annotations
+
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.selection import DAMAGE
+from holdfast.errors import HoldfastError
+from holdfast.v1 import devices_pb2 as pb
+
+
+def _difference(old: patches.Json, new: patches.Json) -> patches.Json:
+    """The smallest patch that leads from one to the other."""
+    patch: patches.Json = {name: None for name in old if name not in new}
+    for name, value in new.items():
+        if type(value) is type(before := old.get(name)) is dict:
+            if inner := _difference(before, value):
+                patch[name] = inner
+        elif not patches.is_identical(before, value):
+            patch[name] = value
+    return patch
+
+
+def _document(device: str, value: bytes | None, revision: int) -> Document | None:
+    try:
+        return Document(device, value, revision, 0) if value else None
+    except HoldfastError:  # another kind of value
+        return None
+
+
+def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: int) -> pb.FleetChange | None:
+    """None: the key is no device, or the device was only heard."""
+    try:
+        device = key.decode()
+        old, new = _document(device, before, revision), _document(device, after, revision)
+        if new is None:
+            return None if old is None else pb.FleetChange(device=device, revision=revision, deleted=True)
+        found = {}
+        for name in SECTIONS:
+            if old is None or getattr(old.record, name).json != getattr(new.record, name).json:
+                patch = _difference(old.values(name) if old else {}, new.values(name))
+                found |= {name: patches.dumps(patch)} if patch else {}
+    except (HoldfastError, *DAMAGE):
+        return None
+    if old is not None and not found:
+        return None
+    change = pb.FleetChange(device=device, revision=revision, created=old is None)
+    for name, text in found.items():
+        setattr(change, name, text)
+    return change

@@ -1,0 +1,164 @@
+"""Examines the documents of one page of a scan, and adds up what such pages have found.
+
+Invariant: the work for a page is bounded, whatever the documents and conditions are. A page that would take
+more ends early, and the next one starts at the first key that was not examined.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections import Counter
+from collections.abc import Sequence
+from json.encoder import encode_basestring
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.conditions import INCOMPARABLE, Doubt, path_of
+from holdfast._shared.documents.document import DEFLATED, PLAIN, unpacked
+from holdfast._shared.documents.selection import DAMAGE, Selection, reader_of
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch
+
+BY_MAX: Final = 4
+GROUPS_MAX: Final = 1000
+VALUE_BYTES_MAX: Final = 256
+"""Of a value that names a group, or stands in a doubt."""
+WORK_MAX: Final = 512 << 10
+"""Of a page, in bytes of JSON that could be parsed in the same time: about 4 ms."""
+KEY_WORK: Final = 400
+DELTA_WEIGHT: Final = 3
+
+
+def _plain(value: Any) -> Any:
+    if type(value) is dict:
+        return {name: _plain(value[name]) for name in sorted(value)}
+    if type(value) is list:
+        return [*map(_plain, value)]
+    return int(value) if type(value) is float and value.is_integer() and abs(value) < 1e21 else value
+
+
+def _group_text(value: Any) -> str:
+    """JSON that is the same for equal values, such as 1 and 1.0. Empty: it is too long."""
+    found = encode_basestring(value) if type(value) is str else patches.dumps(value)
+    if len(found) > VALUE_BYTES_MAX or (not found.isascii() and len(found.encode()) > VALUE_BYTES_MAX):
+        return ""
+    return found if type(value) is str else patches.dumps(_plain(value))
+
+
+class Tally:
+    """The counts and doubts of some pages."""
+
+    def __init__(self) -> None:
+        self.total = 0
+        self.groups: Counter[tuple[str, ...]] = Counter()
+        self._doubts: dict[tuple[str, Doubt], pb.DeviceDoubt] = {}
+        self._doubted: Counter[tuple[str, Doubt]] = Counter()
+
+    def doubt(self, about: str, kind: Doubt, device: str, value: Any) -> None:
+        if (about, kind) not in self._doubts:
+            shown = _group_text(value) or json.dumps(patches.dumps(value)[:40] + "...")
+            self._doubts[about, kind] = pb.DeviceDoubt(about=about, kind=kind, device=device, value=shown)
+        self._doubted[about, kind] += 1
+
+    def add(self, other: pb.DevicesCountResponse) -> None:
+        """Raises INVALID if there are too many groups."""
+        self.total += other.total
+        for group in other.groups:
+            self.groups[tuple(group.values[:])] += group.count
+        self.add_doubts(other.doubts)
+        if len(self.groups) > GROUPS_MAX:
+            raise invalid(
+                "by", f"finds more than {GROUPS_MAX} different values: select fewer devices, or list them"
+            )
+
+    def add_doubts(self, doubts: Sequence[pb.DeviceDoubt]) -> None:
+        for each in doubts:
+            self._doubts.setdefault((each.about, each.kind), each)
+            self._doubted[each.about, each.kind] += each.count
+
+    def message(self) -> pb.DevicesCountResponse:
+        found = pb.DevicesCountResponse(total=self.total)
+        for values, count in sorted(self.groups.items(), key=lambda group: (-group[1], group[0])):
+            found.groups.add(values=values, count=count)
+        for name in sorted(self._doubts):
+            found.doubts.append(self._doubts[name])
+            found.doubts[-1].count = self._doubted[name]
+        return found
+
+
+class Found(NamedTuple):
+    """What a search has found in a page.
+
+    Attributes:
+        matches: the indexes of the items; none if the search only counts.
+        examined: how many items, from the first on.
+        work: as WORK_MAX.
+    """
+
+    matches: list[int]
+    tally: pb.DevicesCountResponse
+    examined: int
+    work: int
+
+
+class Search:
+    """A checked `DeviceSearch`."""
+
+    def __init__(self, message: DeviceSearch | bytes) -> None:
+        """Raises INVALID."""
+        try:
+            message = DeviceSearch.FromString(message) if isinstance(message, bytes) else message
+        except DecodeError:
+            raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
+        self.limit = message.limit
+        if len(message.by) > BY_MAX:
+            raise invalid("by", f"has {len(message.by)} paths, at most {BY_MAX} are allowed")
+        self.selection, self._by = Selection(message.selection), message.by[:]
+        paths = [path_of(each, "by") for each in self._by]
+        self._readers = [*map(reader_of, paths)]
+        paths += [each.path for each in self.selection.conditions]
+        deltas = message.selection.differs + sum(path[0] == "delta" for path in paths)
+        self._weight = max(1, len(paths) // 2) + DELTA_WEIGHT * deltas
+
+    def run(self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0) -> Found:
+        """Examines items, which begin with key and value. Those that are no documents are skipped.
+
+        limit: it stops after so many matches; 0: it only counts. key_offset: bytes that precede the name.
+        """
+        tally, matches, groups, size, examined = Tally(), list[int](), [], 0, 0
+        size_max, is_open, parse = WORK_MAX // self._weight, self.selection.is_open, DeviceRecord.FromString
+        for item in items:
+            if size >= size_max or 0 < limit <= len(matches):
+                break
+            examined += 1
+            if not item[1].startswith((DEFLATED, PLAIN)):
+                continue
+            try:
+                device, data = item[0][key_offset:].decode(), unpacked(item[1])
+                size += KEY_WORK + len(data)
+                if not (record := parse(data)).created_ms:
+                    continue
+                if not is_open and not self._judge(record, now_ms, device, tally):
+                    continue
+                if self._readers:
+                    group = tuple([_group_text(read(record)) for read in self._readers])
+                    if "" in group:
+                        at = group.index("")
+                        tally.doubt(self._by[at], INCOMPARABLE, device, self._readers[at](record))
+                    else:
+                        groups.append(group)
+            except (DecodeError, zlib.error, *DAMAGE):
+                continue
+            matches.append(examined - 1)
+        tally.total, tally.groups = len(matches), Counter(groups)
+        return Found(matches if limit else [], tally.message(), examined, size * self._weight)
+
+    def _judge(self, record: DeviceRecord, now_ms: int, device: str, tally: Tally) -> bool:
+        is_match, doubts = self.selection.judge(record, now_ms)
+        for about, kind, value in doubts:
+            tally.doubt(about, kind, device, value)
+        return is_match

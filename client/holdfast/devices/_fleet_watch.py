@@ -1,0 +1,90 @@
+"""The iterator over the changes of a whole fleet."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections import deque
+from typing import Self
+
+from holdfast.devices._responses import Responses
+from holdfast.devices._results import FleetChange, fleet_change_of
+from holdfast.errors import Reason, error
+from holdfast.v1 import devices_pb2 as pb
+
+
+def _mark(change: pb.FleetChange) -> str:
+    return hashlib.blake2s(f"{change.revision} {change.device}".encode(), digest_size=8).hexdigest()
+
+
+def nodes_part(since: str) -> str:
+    """The part of `FleetWatch.point` that nodes know."""
+    return since.partition(".")[0]
+
+
+class FleetWatch:
+    """An async iterator over `FleetChange`. Use it in `async with`, which waits until it is in place."""
+
+    def __init__(self, responses: Responses, since: str, timeout_s: float) -> None:
+        self._responses, self._timeout_s = responses, timeout_s
+        self._changes: deque[pb.FleetChange] = deque()
+        self._has_started = False
+        # A node's point covers whole responses. So the changes that were returned after it are marked.
+        self._point, *marks = since.split(".")
+        self._returned = set(marks)
+        self._next_point, self._covered = self._point, set[str]()  # the latest point, and what it adds
+
+    @property
+    def point(self) -> str:
+        """For `since`: a watch from it continues with the first change that this one has not returned.
+
+        It also advances while the iterator waits, so store it now and then even if nothing changes.
+        """
+        return ".".join([self._point, *sorted(self._returned)])
+
+    async def _receive(self) -> None:
+        response = await self._responses.next()
+        for change in response.changes:
+            self._covered.add(mark := _mark(change))
+            if mark not in self._returned:
+                self._changes.append(change)
+        self._next_point, self._has_started = response.point, True
+        self._advance()
+
+    def _advance(self) -> None:
+        if not self._changes and self._next_point != self._point:
+            self._point, self._returned, self._covered = (
+                self._next_point,
+                self._returned - self._covered,
+                set(),
+            )
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> FleetChange:
+        while not self._changes:
+            await self._receive()
+        self._returned.add(_mark(change := self._changes.popleft()))
+        self._advance()
+        return fleet_change_of(change)
+
+    async def aclose(self) -> None:
+        """Ends the watch, also for a task that waits for it."""
+        self._changes.clear()
+        await self._responses.aclose()
+
+    async def __aenter__(self) -> Self:
+        try:
+            if not self._has_started:
+                await asyncio.wait_for(self._receive(), self._timeout_s)
+        except TimeoutError:
+            message = f"no node could start the watch in {self._timeout_s:g} s: it needs every shard"
+            raise error(Reason.DEADLINE, message) from None
+        finally:
+            if not self._has_started:
+                await self.aclose()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
