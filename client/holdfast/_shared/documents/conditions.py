@@ -101,9 +101,7 @@ def _version(text: str) -> tuple[Any, ...] | None:
 
 
 def _is_same(one: Any, other: Any) -> bool:
-    """As for the delta: 1 equals 1.0, but not true."""
-    if one != other:
-        return False
+    """Of two values that Python holds equal. As for the delta, 1 equals 1.0, but not true."""
     if type(one) in (list, dict):
         return not patches.delta({"": [one]}, {"": [other]})
     return (type(one) is bool) == (type(other) is bool)
@@ -128,9 +126,18 @@ class Condition:
         self.path = path_of(found[1], "where")
         self._operator = "=" if found[2] == "==" else found[2] or found[3]
         self._value, self._word = self._literal(found[4])
-        self._text = found[4] if type(self._value) is bool else self._word  # labels can only be "true"
         if self._operator == "in" and type(self._value) is not list:
             raise self._refusal('needs a JSON array after `in`, such as ["eco","off"]')
+        # What equals the field: the values, and as texts how they are written. So 1.2 finds "1.2" too.
+        written = [found[4] if self._word is None else self._word]
+        self._values = [self._value]
+        if self._operator == "in":
+            written, self._values = json.loads(found[4], parse_int=str, parse_float=str), self._value
+        self._texts = {
+            str(each).lower() if type(value) is bool else each
+            for each, value in zip(written, self._values, strict=True)
+            if isinstance(value, str | int | float)
+        }
         self._verdicts: dict[str, Verdict] = {}
         if self._operator in _ORDERS:
             if self._word is None or len(self._word) > ORDERED_CHARS_MAX:
@@ -141,7 +148,7 @@ class Condition:
         return invalid("where", f"{self.text[:80]!r} {text}")
 
     def _literal(self, text: str) -> tuple[Any, str | None]:
-        """The value, and the text that it also stands for. So 1.2 finds both 1.2 and "1.2"."""
+        """The value, and if it is a number or text, that as text."""
         if _NUMBER.fullmatch(text):
             return _json(text, "where"), text
         if text in ("true", "false", "null") or text.startswith(('"', "[", "{")):
@@ -165,25 +172,21 @@ class Condition:
         return verdict
 
     def _verdict(self, value: Any) -> Verdict:
-        kind, wanted = self._operator, self._value
-        if value is None and wanted is not None and not (kind == "in" and None in wanted):
+        kind, wanted = self._operator, self._values
+        if value is None and (kind == "has" or None not in wanted):
             return False, MISSING
         if kind in _ORDERS:
             return self._in_order(value)
         if kind == "has":
-            return (self._is_among(value), CLEAR) if type(value) is list else (False, INCOMPARABLE)
-        if kind == "in":
-            holds = value in wanted and any(_is_same(each, value) for each in wanted if each == value)
-            alike = wanted
-        else:
-            holds, alike = self._is_among([value]) == (kind == "="), [wanted]
-        is_comparable = type(value) not in (list, dict) or wanted is None or type(value) in map(type, alike)
-        return (holds, CLEAR) if is_comparable else (False, INCOMPARABLE)
+            return (any(map(self._equals, value)), CLEAR) if type(value) is list else (False, INCOMPARABLE)
+        if type(value) in (list, dict) and self._value is not None and type(value) not in map(type, wanted):
+            return False, INCOMPARABLE
+        return self._equals(value) != (kind == "!="), CLEAR
 
-    def _is_among(self, values: list[Any]) -> bool:
-        if self._text is not None and self._text in values:
-            return True
-        return any(_is_same(self._value, each) for each in values if each == self._value)
+    def _equals(self, value: Any) -> bool:
+        if type(value) is str:
+            return value in self._texts
+        return value in self._values and any(_is_same(each, value) for each in self._values if each == value)
 
     def _in_order(self, value: Any) -> Verdict:
         holds, is_number = _ORDERS[self._operator], type(self._value) in (int, float)
