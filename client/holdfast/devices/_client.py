@@ -192,6 +192,7 @@ class Devices:
         where: str | Iterable[str] = (),
         differs: bool = False,
         silent_for: float | timedelta = 0,
+        stamps: bool = False,
         on_doubt: Callable[[Doubt], object] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncIterator[Device]:
@@ -203,6 +204,7 @@ class Devices:
             where: one or more conditions such as "reported/firmware < 1.2".
             differs: their delta is not empty.
             silent_for: they were not heard for so many seconds, or never. One may show 30 s late.
+            stamps: also fetch the revision and time of each field, as `get` does.
             on_doubt: hears at the end of the devices for which a condition has no clear answer. Default:
                 those that have the field are logged as a warning.
             timeout_s: for each page.
@@ -213,7 +215,7 @@ class Devices:
         request: Any = pb.DevicesFindRequest(selection=chosen)
         if not chosen.where:  # older nodes have only List
             request = pb.DevicesListRequest(**{field.name: value for field, value in chosen.ListFields()})
-        request.limit, tally = methods.PAGE_MAX, Tally()
+        request.limit, request.with_fields, tally = methods.PAGE_MAX, flag(stamps, "stamps"), Tally()
         async for page in self._pages("Find" if chosen.where else "List", request, timeout_s):
             tally.add_doubts(getattr(page, "doubts", ()))
             for document in page.documents:

@@ -19,7 +19,7 @@ class Section(dict[str, Any]):
     Attributes:
         revision: of its last change, for `if_revision`; 0: there was none.
         point: for `since`.
-        stamps: revision and time of each field, by JSON Pointer such as "/net/mtu". Empty in a list.
+        stamps: revision and time of each field, by JSON Pointer such as "/net/mtu". A list has them if asked.
     """
 
     revision: int

@@ -401,7 +401,7 @@ class DeviceSection(_message.Message):
     """For `since`."""
     @_builtins.property
     def fields(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceField]:
-        """Only in Get."""
+        """In Get, and in a listing with `with_fields`."""
 
     def __init__(
         self,
@@ -549,6 +549,7 @@ class DevicesListRequest(_message.Message):
     SILENT_MS_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
+    WITH_FIELDS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     prefix: _builtins.str
     """Of the device's name."""
@@ -560,6 +561,8 @@ class DevicesListRequest(_message.Message):
     """Of a page, 1..1000. 0: 100."""
     page: _builtins.bytes
     """`next` of the page before."""
+    with_fields: _builtins.bool
+    """Also return the `fields` of each section. Nodes of earlier releases ignore it."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -572,10 +575,11 @@ class DevicesListRequest(_message.Message):
         silent_ms: _builtins.int = ...,
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
+        with_fields: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["differs", b"differs", "labels", b"labels", "limit", b"limit", "namespace", b"namespace", "page", b"page", "prefix", b"prefix", "silent_ms", b"silent_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["differs", b"differs", "labels", b"labels", "limit", b"limit", "namespace", b"namespace", "page", b"page", "prefix", b"prefix", "silent_ms", b"silent_ms", "with_fields", b"with_fields"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -621,9 +625,11 @@ class DevicesFindRequest(_message.Message):
     SELECTION_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
+    WITH_FIELDS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     limit: _builtins.int
     page: _builtins.bytes
+    with_fields: _builtins.bool
     @_builtins.property
     def selection(self) -> Global___DeviceSelection: ...
     def __init__(
@@ -633,10 +639,11 @@ class DevicesFindRequest(_message.Message):
         selection: Global___DeviceSelection | None = ...,
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
+        with_fields: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection", "with_fields", b"with_fields"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -244,8 +244,8 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
         for item in items:
             with suppress(RefusedError):  # it is damaged
                 document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
-                size += document.record.ByteSize()
-                response.documents.append(document.message(with_fields=False))
+                response.documents.append(message := document.message(with_fields=request.with_fields))
+                size += (message if request.with_fields else document.record).ByteSize()
         is_full = len(response.documents) >= limit or size >= PAGE_BYTES
         if is_full or not response.next or store.elapsed_ms >= PAGE_MS:
             break
@@ -257,9 +257,8 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
     selection = pb.DeviceSelection(
         prefix=request.prefix, labels=request.labels, differs=request.differs, silent_ms=request.silent_ms
     )
-    found = await find(
-        store, pb.DevicesFindRequest(selection=selection, limit=request.limit, page=request.page)
-    )
+    paging: Any = {"limit": request.limit, "page": request.page, "with_fields": request.with_fields}
+    found = await find(store, pb.DevicesFindRequest(selection=selection, **paging))
     return pb.DevicesListResponse(documents=found.documents, next=found.next)
 
 
