@@ -10,6 +10,7 @@ The documents are made by the product's code and written as keys, which is many 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import tempfile
 import threading
@@ -18,12 +19,16 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import holdfast
 from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.home import SEAL, Home
 from holdfast._shared.documents.patches import dumps
+from holdfast._shared.revised import ending_with
+from holdfast.v1.cache_pb2 import Operation
 from holdfast_chaos.cluster import releases
 from holdfast_cli.devices.fleet import SETTINGS
 
@@ -88,11 +93,24 @@ def patched(document: Document, **given) -> Document:
     return document
 
 
-def filled(client: holdfast.BlockingClient, count: int, value: bytes) -> list[str]:
-    """Gives all devices this document. Returns their names."""
+def home_in(value: bytes) -> Home | None:
+    """That which has sealed a document. Earlier commits have none."""
+    return Home(SEAL.unpack(value[-SEAL.size :])[1]) if Document("", value, 1 << 62, 0).version else None
+
+
+async def create_sealed(names: list[str], value: bytes, client: holdfast.Client) -> None:
+    kind = Operation(compare_and_set={"value": value, "ends_with_revision": True}).SerializeToString()
+    await asyncio.gather(*(client._write(name, kind, None) for name in names))
+
+
+def filled(client: holdfast.BlockingClient, count: int, value: bytes, home: Home | None = None) -> list[str]:
+    """Gives all devices this document. Returns their names. home: that of its seal."""
     names = [f"lamp-{n:07}" for n in range(count)]
     for first in range(0, count, BATCH):
-        client.put_many(dict.fromkeys(names[first : first + BATCH], value))
+        if home:
+            client.run(partial(create_sealed, names[first : first + BATCH], value))
+        else:
+            client.put_many(dict.fromkeys(names[first : first + BATCH], value))
     return names
 
 
@@ -105,7 +123,7 @@ def memory(fleet: Fleet, options) -> None:
         client.devices.update("model", change := {name: SETTINGS[name][1]})
         point = client.devices.sync("model", point, change).point
     stored, count = client.get("model"), options.devices or 1_000_000
-    document = Document("model", stored.value, stored.revision, 0)
+    document = Document("model", stored.value, stored.revision, 0, home_in(stored.value))
     del document.record.receipts[:-2]  # the others are more than a minute old in real life
     size = sum(len(dumps(document.values(name))) for name in SECTIONS)
     before = [rss_bytes(node.pid) for node in side.nodes]
@@ -148,20 +166,22 @@ def left_behind(fleet: Fleet, options) -> list[str]:
     print(f"desired {len(dumps(settings))} B, whole document {len(dumps(settings) * 2 + dumps(LABELS))} B")
     now_ms = int(1000 * time.time())
     fleet.client.devices.sync("home")
-    stored = fleet.client.get("home")
+    home = home_in(fleet.client.get("home").value)
     fleet.client.delete("home")
-    home = Document("home", stored.value, stored.revision, 0).record.home
     value = patched(
         Document("", b"", 0, now_ms, home), desired=settings, reported=settings, labels=LABELS
     ).encoded()
     # All devices know revision 1, so one value serves for all. The first batch raises each shard above it.
     filled(fleet.client, BATCH, value)
-    known, changed = (Document("", value, 1, now_ms) for _ in range(2))
+    fleet.client.delete_range(prefix="lamp-")
+    known, changed = (
+        Document("", ending_with(value, 1) if home else value, 1, now_ms, home) for _ in range(2)
+    )
     count = options.devices or (10_000 if options.tls else 100_000)
     lines, missed = [], dumps(MISSED)
-    for name in filled(fleet.client, count, patched(changed, desired=MISSED).encoded()):
+    for name in filled(fleet.client, count, patched(changed, desired=MISSED).encoded(), home):
         known.device = name
-        lines.append(f"{name} {known._point('desired', known._tag('desired'))} {missed}\n")
+        lines.append(f"{name} {known.point('desired')} {missed}\n")
     fleet.side.come_to_rest(calm_s=1)
     return lines
 

@@ -38,6 +38,7 @@ FEATURES: Final = {
         "jobs, which only the administrators of their namespace can write",
         "mirrors of namespaces in other clusters",
         "shards search and count their devices, which is faster",
+        "versions and imports of device documents, and full syncs after they were copied",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -58,6 +59,7 @@ QUEUES_LEVEL: Final = 4
 JOBS_LEVEL: Final = 4
 MIRRORS_LEVEL: Final = 4
 DEVICE_SEARCH_LEVEL: Final = 4
+VERSIONS_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.arguments import INT64_MAX, INT64_MIN
+from holdfast._shared.revised import ending_with
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.types import Event, EventKind, Outcome
@@ -256,7 +257,8 @@ def _cas(asked: Any, old: Record | None, _: wire.Result, revision: int, now_ms: 
     if asked.revision != present:
         message = f"the key's revision is {present}, not {asked.revision}"
         raise Refused(Reason.CONDITION_FAILED, message, present)
-    return True, Record(asked.value, revision, now_ms + asked.ttl_ms if asked.ttl_ms else 0)
+    value = ending_with(asked.value, revision) if asked.ends_with_revision else asked.value
+    return True, Record(value, revision, now_ms + asked.ttl_ms if asked.ttl_ms else 0)
 
 
 def _increment(asked: Any, old: Record | None, result: wire.Result, revision: int, now_ms: int) -> Change:

@@ -23,13 +23,18 @@ static long status, retry_after_ms;
 static cJSON *settings; /* a real device keeps these two in one file */
 static char point[25];
 
-/* A string field: its number, its length in groups of 7 bits, its bytes. */
-static void add(int number, const char *text) {
-    size_t length = strlen(text), left = length;
-    if (sent + length + 8 > ROOM) abort();
-    request[sent++] = number << 3 | 2;
+/* In groups of 7 bits. */
+static void add_number(unsigned long long left) {
     for (; left > 127; left >>= 7) request[sent++] = left | 128;
     request[sent++] = left;
+}
+
+/* A string field: its number, its length, its bytes. */
+static void add(int number, const char *text) {
+    size_t length = strlen(text);
+    if (sent + length + 24 > ROOM) abort();
+    request[sent++] = number << 3 | 2;
+    add_number(length);
     memcpy(request + sent, text, length);
     sent += length;
 }
@@ -107,10 +112,14 @@ static void merge(cJSON *target, const cJSON *patch) {
 /* Reports the settings and takes what was missed. 1: they have changed, 0: they have not, -1: an error. */
 static int sync_once(const char *url, const char *name) {
     char *report = cJSON_PrintUnformatted(settings), next[sizeof point] = "";
-    int is_refused = status == 3 || (status == 8 && !retry_after_ms); /* settings matter more than reports */
+    int is_refused = status == 3 || status == 9 || (status == 8 && !retry_after_ms); /* settings matter more than reports */
     sent = 5;
     add(1, "fleet"), add(2, name), add(3, point), add(4, is_refused ? "" : report);
     request[sent++] = 5 << 3, request[sent++] = 1; /* replace */
+    request[sent++] = 9 << 3; /* sequence: an attempt that arrives late must not count */
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    add_number(now.tv_sec * 1000ULL + now.tv_nsec / 1000000);
     free(report);
     if (!call(url)) return -1;
 

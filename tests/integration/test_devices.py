@@ -90,7 +90,8 @@ def test_a_repeat_does_not_undo_a_later_update(stubs, devices):
     request = {"desired": '{"a":0}', "request_id": "x", "if_revision": 0}
     first = call(stubs[0], "Update", "twice", **request)
     devices.update("twice", {"a": 1})
-    assert call(stubs[1], "Update", "twice", **request) == first
+    again = call(stubs[1], "Update", "twice", **request)
+    assert (again.revision, again.created, again.repeated) == (first.revision, True, True)
     for number in range(2, 70):
         devices.update("twice", {"a": number})
     with pytest.raises(grpc.RpcError, match="TOO_LATE"):
@@ -179,6 +180,21 @@ def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, device
     command(cluster, "device set restored b=2 -n again")
     found = command(cluster, f"device sync restored --since {ahead.point} -n again")
     assert (found["full"], found["patch"]) == (True, {"a": 1, "b": 2})
+    with holdfast.connect_blocking(cluster.endpoints, namespace="again") as restored:
+        assert restored.devices.get("restored").version > ahead.version + 1_000_000
+
+
+def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
+    """The shard has sealed the document with its revision."""
+    devices.update("put back", {"a": 1})
+    point = devices.sync("put back").point
+    assert not devices.sync("put back", point)
+    with holdfast.connect_blocking(cluster.endpoints, namespace="fleet") as client:
+        saved = client.get("put back").value
+        assert devices.update("put back", {"a": 2}, if_version=1).version == 2
+        client.put("put back", saved)
+    found = devices.sync("put back", point)
+    assert (found.full, found.patch, found.version) == (True, {"a": 1}, 1_000_001)
 
 
 def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
@@ -216,10 +232,12 @@ def test_a_certificate_reaches_its_own_document_only(guarded):
             stub = DevicesStub(channel)
             assert call(stub, "Sync", "lamp-1", reported=f'{{"n":{number}}}').patch == '{"a":1}'
             assert "secret" not in str(call(stub, "Get", "lamp-1"))
+            assert "secret" not in str(call(stub, "Update", "lamp-1", reported="{}", with_documents=True))
             for method, name, fields in (
                 ("Sync", "lamp-10", {}), ("Update", "lamp-2", {"reported": "{}"}), ("Get", "lamp-2", {}),
                 ("Watch", "lamp-2", {}), ("Watch", "lamp-1", {"section": "labels"}), ("Delete", "lamp-1", {}),
                 ("Update", "lamp-1", {"desired": "{}"}), ("Update", "lamp-1", {"labels": "{}"}),
+                ("Import", "lamp-1", {}),
             ):  # fmt: skip
                 with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):
                     next(call(stub, method, name, **fields))

@@ -29,6 +29,16 @@ writes = st.one_of(
     st.fixed_dictionaries({"put": puts}),
     st.fixed_dictionaries({"put": st.builds(pb.Put, value=st.binary(max_size=60), if_revision=revisions)}),
     st.fixed_dictionaries({"compare_and_set": st.builds(pb.CompareAndSet, revision=revisions)}),
+    st.fixed_dictionaries(
+        {
+            "compare_and_set": st.builds(
+                pb.CompareAndSet,
+                revision=revisions,
+                value=st.binary(max_size=6),
+                ends_with_revision=st.just(True),
+            )
+        }
+    ),
 )
 steps = st.lists(
     st.tuples(

@@ -127,6 +127,7 @@ class Op(NamedTuple):
         consumer: an id. It makes a SCAN a Take, and a delete of a range a Confirm of revision `if_revision`.
         refusals: of a Confirm: places, each with its reason.
         step: MIRROR_STEP, which also has a `range`.
+        ends_with_revision: COMPARE_AND_SET, whose value then has at least 4 bytes.
         many: GET_MANY, PUT_MANY.
     """
 
@@ -155,6 +156,7 @@ class Op(NamedTuple):
     refusals: tuple[tuple[bytes, str], ...] = ()
     step: MirrorStep | None = None
     device_search: bytes = b""
+    ends_with_revision: bool = False
     many: Columns | None = None
 
     @property

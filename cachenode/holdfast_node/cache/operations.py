@@ -17,6 +17,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from holdfast._shared.revised import ending_with
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
 from holdfast.types import Item
@@ -85,7 +86,8 @@ def _put(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
             return refusal
     recency = RECENCY_NEW if old is None else min(old[0] + 1, RECENCY_MAX)
     deadline_ms = stamp_ms + op.ttl_ms if op.ttl_ms else 0
-    record = _pack(recency, revision, deadline_ms) + op.value
+    value = ending_with(op.value, revision) if op.ends_with_revision else op.value
+    record = _pack(recency, revision, deadline_ms) + value
     if op.return_previous and old is not None:
         return OpResult(0, revision, old[HEADER_BYTES:]), PUT, record
     return success(revision), PUT, record

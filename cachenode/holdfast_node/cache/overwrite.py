@@ -1,8 +1,10 @@
 """A fast path for the most frequent write: overwriting a value within a session.
 
 `overwrites` does exactly what the general path does (State._apply_once with operations.write), for a put or a
-compare-and-set of a key that exists without a deadline. The write may have a revision as its condition, but
-no other option. All other operations of the run go to the general path, in their order. The function accesses
+compare-and-set of a key that exists without a deadline. The write may have a revision as its condition and
+in its value, but no other option.
+
+All other operations of the run go to the general path, in their order. The function accesses
 the internals of buckets, history and sessions directly, because the calls between them cost more than the
 work itself (docs/measurements.md).
 
@@ -13,6 +15,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
+
+from holdfast._shared.revised import ending_with
 
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.keyspace.bucket import HEADER
@@ -78,6 +82,8 @@ def overwrites(
             if old is not None and not bucket.shared:
                 recency, present, deadline_ms = _unpack(old)
                 revision = space.revision + 1
+                if kind != PUT and op.ends_with_revision:
+                    value = ending_with(value, revision)
                 record = _pack(recency + 1 if recency < RECENCY_MAX else RECENCY_MAX, revision, 0) + value
                 growth = len(record) - len(old)
                 holds = if_revision in (NO_REVISION, present)

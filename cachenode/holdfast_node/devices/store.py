@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.home import Home
 from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
@@ -48,7 +49,7 @@ class Shared(NamedTuple):
 class ClusterStore:
     """The rights of the caller must have been checked."""
 
-    def __init__(self, shared: Shared, namespace: str, call: Call, home: int = 0) -> None:
+    def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
         self._context, self._gateway, self._read, self._schemas, self._large, self._scanning = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace)
         self._call, self._answered_at = call, call.began

@@ -12,7 +12,7 @@ from holdfast.shardmap import ShardMap
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL, VERSIONS_LEVEL
 from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
@@ -46,6 +46,7 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
             int(space.eviction),
             space.strict_ttl,
             limits=space.limits,
+            home=space.home,
             eviction_policy=space.eviction_policy,
         )
         for space in _namespaces(config, level)
@@ -69,6 +70,7 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
             entry.strict_ttl,
             limits=entry.limits,
             eviction_policy=entry.eviction if entry.eviction in POLICIES and level >= EVICTION_LEVEL else "",
+            home=int(level >= VERSIONS_LEVEL),  # the incarnation tells it from that of another cluster
         )
         for entry in config.namespaces
     )

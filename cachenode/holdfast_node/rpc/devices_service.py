@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.home import home_of
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -20,7 +21,7 @@ from holdfast_node.devices.fleet_watch import FleetCall, keys_request
 from holdfast_node.devices.rights import authorize
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
-from holdfast_node.feature_levels import DEVICES_LEVEL
+from holdfast_node.feature_levels import DEVICES_LEVEL, VERSIONS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
@@ -98,7 +99,7 @@ class DevicesService:
         self._check(call.caller, "SetSchema", request)
         is_recorded = self._context.gate.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
-            response = await methods.set_schema(ClusterStore(self._shared, request.namespace, call), request)
+            response = await methods.set_schema(self._store(request.namespace, call), request)
         await asyncio.sleep(1.1 * SCHEMA_VALID_S)
         return response
 
@@ -146,8 +147,8 @@ class DevicesService:
                 response = await _run(store, method, request)
             if store.age_ms:
                 self._add_age(namespace, method, store.age_ms, response)
-            if is_device and method == "Get" and response.HasField("document"):
-                response.document.ClearField("labels")
+            if is_device and method != "Sync":
+                _hide_labels(response)
             done(response.SerializeToString())
         except Exception as problem:  # noqa: BLE001 - `done` logs defects
             done(problem)
@@ -156,8 +157,11 @@ class DevicesService:
             queue.leave(ticket)
 
     def _store(self, namespace: str, call: Call) -> ClusterStore:
-        space = self._core.namespaces.get(namespace)
-        return ClusterStore(self._shared, namespace, call, 0 if space is None else space.home)
+        context, space = self._context, self._core.namespaces.get(namespace)
+        drawn, is_mirror = (space.home, space.mirror.is_copy) if space else (0, False)
+        seals = context.feature_level >= VERSIONS_LEVEL
+        home = home_of(namespace, drawn, context.incarnation, seals, is_mirror)
+        return ClusterStore(self._shared, namespace, call, home)
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
         """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.
@@ -165,7 +169,9 @@ class DevicesService:
         An update that changes nothing here may change something there. A device must not stay with a
         namespace that gets no more changes.
         """
-        if method in ("Update", "Delete") or (age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")):
+        if method in ("Update", "Import", "Delete") or (
+            age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")
+        ):
             space = self._core.namespaces.get(namespace)
             raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
         if method != "GetSchema":
@@ -282,6 +288,12 @@ class DevicesService:
 async def _run(store: ClusterStore, method: str, request: Any) -> Any:
     await store.make_way(request.ByteSize())
     return await methods.UNARY[method](store, request)
+
+
+def _hide_labels(response: Any) -> None:
+    for _, part in response.ListFields():
+        if isinstance(part, pb.DeviceDocument):
+            part.ClearField("labels")
 
 
 def _wake(turn: asyncio.Future[HoldfastError | None], _: Ticket, refusal: HoldfastError | None) -> None:

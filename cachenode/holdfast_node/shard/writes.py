@@ -122,7 +122,8 @@ class Write:
 
     def level_needed(self) -> int:
         """As `level`, but it also looks at each operation."""
-        return QUEUES_LEVEL if any(op.meaning or op.consumer or op.step for op in self.ops) else self.level
+        is_new = any(op.meaning or op.consumer or op.step or op.ends_with_revision for op in self.ops)
+        return QUEUES_LEVEL if is_new else self.level
 
     def when_settled(self, act: Callable[[], None]) -> None:
         """Calls `act` once the outcome is known, which may be now."""

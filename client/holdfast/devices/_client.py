@@ -144,12 +144,16 @@ class Devices:
         reported: Patch | None = None,
         *,
         replace: bool = False,
+        sequence: int = 0,
         timeout_s: float | None = None,
     ) -> Changes:
         """The call of a device: stores its report, and returns the desired fields changed since a point.
 
         `since` is `point` of the last changes that it has applied. With `replace`, the report is its whole
         state. After BusyError, wait for its `retry_after_ms`. It is safe to repeat after any error.
+
+        `sequence` orders reports: give the device's clock or a counter. A report with a lower one than a
+        report of the last 10 minutes is late, and raises ConditionFailedError.
         """
         request = pb.DevicesSyncRequest(
             device=text(device, "device"),
@@ -158,6 +162,7 @@ class Devices:
             replace=flag(replace, "replace"),
             request_id="" if reported is None else secrets.token_urlsafe(6),
             first_attempt=reported is not None,
+            sequence=sequence and checked_revision("sequence", sequence),
         )
         return changes_of(await self._call("Sync", request, timeout_s))
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
+from holdfast._shared.documents.home import Home
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
@@ -22,7 +23,8 @@ class FakeDevices:
     """`_client.Service` and `methods.Store` over a `FakeBackend`."""
 
     has_queues, searches_at_shards = True, False
-    elapsed_ms = home = age_ms = 0
+    elapsed_ms = age_ms = 0
+    home = Home(0)
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend

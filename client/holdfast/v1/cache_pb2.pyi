@@ -749,22 +749,28 @@ class CompareAndSet(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     VALUE_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
+    ENDS_WITH_REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The revision the key must have. 0: it must not exist."""
     value: _builtins.bytes
     """The new value, 0..1 MiB."""
     ttl_ms: _builtins.int
     """As Put.ttl_ms."""
+    ends_with_revision: _builtins.bool
+    """The shard replaces the last 4 bytes of the value by the lowest 32 bits of the new revision, little-endian.
+    A reader can then tell the value from a copy. Needs feature level 4.
+    """
     def __init__(
         self,
         *,
         revision: _builtins.int = ...,
         value: _builtins.bytes = ...,
         ttl_ms: _builtins.int = ...,
+        ends_with_revision: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends_with_revision", b"ends_with_revision", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -81,12 +81,15 @@ class DeviceRecord(_message.Message):
         CONTENT_FIELD_NUMBER: _builtins.int
         ANSWER_FIELD_NUMBER: _builtins.int
         TIME_MS_FIELD_NUMBER: _builtins.int
+        CREATED_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """Hashes."""
         content: _builtins.int
         answer: _builtins.int
         """The revision in its answer + 1; 0: that of the key."""
         time_ms: _builtins.int
+        created: _builtins.bool
+        """It created the document."""
         def __init__(
             self,
             *,
@@ -94,10 +97,11 @@ class DeviceRecord(_message.Message):
             content: _builtins.int = ...,
             answer: _builtins.int = ...,
             time_ms: _builtins.int = ...,
+            created: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "content", b"content", "id", b"id", "time_ms", b"time_ms"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "content", b"content", "created", b"created", "id", b"id", "time_ms", b"time_ms"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -107,16 +111,24 @@ class DeviceRecord(_message.Message):
     REPORTED_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     RECEIPTS_FIELD_NUMBER: _builtins.int
-    HOME_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    SEAL_FIELD_NUMBER: _builtins.int
+    UNSEALED_UNTIL_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    SEQUENCE_MS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
-    home: _builtins.int
-    """Namespace.home of the namespace that wrote it. In any other, its revisions mean nothing."""
     version: _builtins.int
-    """See DeviceDocument. 0: it was written below feature level 4.
-    9 to 12 are for places and the order of reports.
+    """See DeviceDocument. 0: it was written below feature level 4."""
+    seal: _builtins.int
+    """With a version: the last 9 bytes of the value, and never compressed. The lower half is the number of the home that
+    wrote it, the upper half the lowest bits of the key's revision. If either differs, this is a copy.
     """
+    unsealed_until: _builtins.int
+    """Points up to this revision were given out before the document had a seal."""
+    sequence: _builtins.int
+    """Of the latest report that had a sequence."""
+    sequence_ms: _builtins.int
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -136,12 +148,15 @@ class DeviceRecord(_message.Message):
         reported: Global___DeviceRecord.Section | None = ...,
         labels: Global___DeviceRecord.Section | None = ...,
         receipts: _abc.Iterable[Global___DeviceRecord.Receipt] | None = ...,
-        home: _builtins.int = ...,
         version: _builtins.int = ...,
+        seal: _builtins.int = ...,
+        unsealed_until: _builtins.int = ...,
+        sequence: _builtins.int = ...,
+        sequence_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "home", b"home", "labels", b"labels", "receipts", b"receipts", "reported", b"reported", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

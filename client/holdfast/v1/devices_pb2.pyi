@@ -59,18 +59,19 @@ class DevicesUpdateRequest(_message.Message):
     first_attempt: _builtins.bool
     """This is no repeat, and repeats will have `waited_ms`. It saves a write if the patches change nothing."""
     if_version: _builtins.int
-    """The following need feature level 4. Nodes of earlier releases ignore them.
+    """The following need feature level 4. Nodes of earlier releases ignore them; the SDK checks the level.
 
     The document's version must be this; 0: there is no document. Otherwise CONDITION_FAILED, whose `revision` is the
     version.
     """
     resend: _builtins.bool
-    """Devices get all desired fields of the patch again, also those that keep their value. Without it, such a field is
-    sent again only if the device reports another value.
+    """Devices get all desired fields and deletions of the patch again, also those that change nothing. Without it, a field
+    is sent again only if the device reports another value.
     """
     sequence: _builtins.int
     """Orders the reports of a device: its clock, or a counter. A report whose number is below that of one from the last
     10 minutes is late, and gets CONDITION_FAILED, whose `revision` is the higher number. 0: no order.
+    This one is accepted at any feature level.
     """
     with_documents: _builtins.bool
     """Answer with `previous` and `current`."""
@@ -208,7 +209,7 @@ class DevicesImportRequest(_message.Message):
     namespace: _builtins.str
     device: _builtins.str
     overwrite: _builtins.bool
-    """Replace all sections of a document that exists. Its version never falls, and its points give a full sync.
+    """Replace all sections of a document that exists. Its version never falls, and devices get the difference.
     Otherwise it stays as it is.
     """
     dry_run: _builtins.bool
@@ -350,13 +351,15 @@ class DeviceDocument(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     delta: _builtins.str
-    """A JSON object of the desired fields that are not reported with the same value. 1 and 1.0 are the same."""
+    """A JSON object of the desired fields that are not reported with the same value. 1 is 1.0, a number is its
+    float32, texts are compared in Unicode's form NFC, and an empty object need not be reported.
+    """
     created_ms: _builtins.int
     heard_ms: _builtins.int
     """Its last Sync or report, up to 30 s early. 0: never."""
     version: _builtins.int
-    """Starts at 1, and rises by 1 with each call that changes a section or sends a field again. It leaps ahead after a
-    restore, a recovery, a promotion or a copy. Below 2^31. 0: the cluster is below feature level 4.
+    """Starts at 1, and rises by 1 with each call that changes a section or sends a field again. It leaps by a million or
+    more after a restore, a recovery, a promotion or a copy. 0: the cluster is below feature level 4.
     """
     @_builtins.property
     def desired(self) -> Global___DeviceSection: ...

@@ -79,6 +79,7 @@ func main() {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		missed, err := devices.Sync(ctx, &pb.DevicesSyncRequest{
 			Namespace: "fleet", Device: name, Since: point, Reported: string(report), Replace: true,
+			Sequence: uint64(time.Now().UnixMilli()), // an attempt that arrives late must not count
 		}, grpc.Trailer(&trailer))
 		cancel()
 		code, told := status.Code(err), trailer.Get("holdfast-retry-after-ms")

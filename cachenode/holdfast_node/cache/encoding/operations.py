@@ -20,6 +20,7 @@ import zlib
 from collections.abc import Callable, Iterable
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.revised import REVISION_BYTES
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
 from holdfast.units import EVERYWHERE, Units
@@ -67,6 +68,7 @@ _parse = pb.Operation.FromString
 # Plain puts and gets are built by position. The constructor fills all defaults, at three times the cost.
 _new = tuple.__new__
 _AFTER_VALUE = tuple(Op(0, PUT, b""))[6:]
+_ENDS_WITH_REVISION = tuple(Op(0, PUT, b"", ends_with_revision=True))[8:]
 _BEFORE_LEVEL = tuple(Op(0, GET, b""))[3:10]
 _AFTER_LEVEL = tuple(Op(0, GET, b""))[11:]
 # The encoded tags of two fields of Operation.
@@ -328,7 +330,11 @@ def _decode_compare_and_set(sequence: int, message: pb.Operation, data: bytes, u
     value = checked_value("compare_and_set.value", part.value)
     ttl_ms = checked_ttl("compare_and_set.ttl_ms", part.ttl_ms)
     head = sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision
-    return _new(Op, head + _AFTER_VALUE[2:])
+    if not part.ends_with_revision:
+        return _new(Op, head + _AFTER_VALUE[2:])
+    if len(value) < REVISION_BYTES:
+        raise DecodeError("compare_and_set.value", f"needs {REVISION_BYTES} bytes for ends_with_revision")
+    return _new(Op, head + _ENDS_WITH_REVISION)
 
 
 def _decode_increment(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:

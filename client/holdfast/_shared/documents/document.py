@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import base64
+import binascii
 import hashlib
 import re
 import zlib
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
 from holdfast._shared.documents import flat, patches
+from holdfast._shared.documents.home import LOW_BITS, RESTORED_REVISION_MIN, SEAL, SEAL_TAG, Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -27,8 +29,11 @@ SECTIONS: Final = ("desired", "reported", "labels")
 HEARD_EVERY_MS: Final = 30_000
 """A Sync that changes nothing is written at most once in this time."""
 RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
+SEQUENCE_MS: Final = 600_000
+"""After this time a lower sequence counts again, so a device whose clock was set back is not locked out."""
 TRANSIT_MS: Final = 1000
 """Added to `waited_ms`, for the time that a retry spends in transit."""
+_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
 
 
@@ -42,9 +47,9 @@ def unpacked(value: bytes) -> bytes:
     return data
 
 
-def _revision_at(point: str, tag: str) -> int:
-    found = _POINT.fullmatch(point)
-    return int(found[1], 16) if found and found[2] == tag else -1
+def _advanced(version: int, by: int) -> int:
+    """Stays within 32 bits, and is never 0."""
+    return (version + by - 1) % LOW_BITS + 1
 
 
 class Document:
@@ -52,16 +57,17 @@ class Document:
 
     Attributes:
         key_revision: the revision of its key; 0 if the document does not exist yet. Set it after a write.
+        version: includes the changes that were made to this object. 0: below feature level 4.
     """
 
     def __init__(
-        self, device: str, value: bytes, key_revision: int, now_ms: int, home: int | None = None
+        self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
     ) -> None:
         """Raises WRONG_TYPE if the key has another kind of value.
 
-        home: that of the namespace from which it was read; None: the one that has written it.
+        home: from which it was read. None: it is taken for no copy, and its points mean nothing.
         """
-        self.device, self.key_revision, self.now_ms = device, key_revision, now_ms
+        self.device, self.key_revision, self.now_ms, self._home = device, key_revision, now_ms, home
         try:
             self.record = record = DeviceRecord.FromString(unpacked(value))
         except (DecodeError, zlib.error):
@@ -70,9 +76,10 @@ class Document:
             record.created_ms = now_ms
         elif not value.startswith((PLAIN, DEFLATED)) or not record.created_ms:
             raise self._foreign()
-        self._is_copy = home is not None and home != record.home
-        if home is not None:
-            record.home = home
+        self.version = record.version
+        self._is_copy, self._has_changed = False, False
+        if home is not None and not value.endswith(SEAL.pack(SEAL_TAG, home.number, key_revision & LOW_BITS)):
+            self._adopt(home)
         self._created_ms = record.created_ms
         self._age_ms = now_ms - self._created_ms
         desired, reported, labels = record.desired, record.reported, record.labels
@@ -84,6 +91,27 @@ class Document:
         }
         if (receipts := record.receipts) and not receipts[-1].answer:
             receipts[-1].answer = key_revision + 1
+
+    def _adopt(self, home: Home) -> None:
+        """For a document without this key's seal: a new one, a copy, or one from before feature level 4."""
+        record = self.record
+        if not self.key_revision:
+            if home.seals:
+                self._count_change()
+            return
+        self._is_copy = bool(record.version) or not home.is_old
+        record.unsealed_until = self.key_revision if home.seals and not self._is_copy else 0
+        self.version = max(1, record.version) if home.seals else 0
+        if home.seals and (self._is_copy or self.key_revision >= RESTORED_REVISION_MIN):
+            times_ms = [ms for name in SECTIONS for ms in getattr(record, name).times_ms[-1:]]
+            changed_ms = record.created_ms + max(times_ms, default=0)
+            self.version = _advanced(self.version, home.leap(self.key_revision, changed_ms))
+
+    def _count_change(self) -> None:
+        """All changes of one write make one version."""
+        if not self._has_changed and (self.version or (self._home is not None and self._home.seals)):
+            self.version = _advanced(self.version, 1)
+        self._has_changed = True
 
     def _foreign(self) -> HoldfastError:
         message = (
@@ -105,14 +133,17 @@ class Document:
         return self.key_revision
 
     def encoded(self) -> bytes:
-        receipts = self.record.receipts
+        """With a version, it must be written with `ends_with_revision`."""
+        record = self.record
+        record.version, record.seal, receipts = self.version, 0, record.receipts
         while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self._age_ms - RECEIPT_MS):
             del receipts[0]
-        data = self.record.SerializeToString()
+        data = record.SerializeToString()
+        seal = SEAL.pack(SEAL_TAG, self._home.number, 0) if self.version and self._home else b""
         if len(data) not in DEFLATE_BYTES:
-            return PLAIN + data
+            return PLAIN + data + seal
         packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work
-        return DEFLATED + packer.compress(data) + packer.flush()
+        return DEFLATED + packer.compress(data) + packer.flush() + seal
 
     # ---- sections ----
 
@@ -122,11 +153,23 @@ class Document:
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
             raise self._foreign() from None
 
-    def patch(self, name: str, patch: patches.Json, *, replace: bool) -> bool:
-        """Patches a section. Returns whether it changed. Raises INVALID if the result exceeds a limit."""
-        has_changed = None if replace else flat.patch(name, self._stored[name], patch, self._age_ms)
+    def patch(
+        self,
+        name: str,
+        patch: patches.Json,
+        *,
+        replace: bool,
+        again: Collection[patches.Path] = (),
+        times_ms: Mapping[patches.Path, int] | None = None,
+    ) -> bool:
+        """As `Section.patch`. A change raises the version."""
+        is_plain = not (replace or again or times_ms)
+        has_changed = flat.patch(name, self._stored[name], patch, self._age_ms) if is_plain else None
         if has_changed is None:
-            return self.section(name).patch(patch, self.now_ms, replace=replace)
+            section = self.section(name)
+            has_changed = section.patch(patch, self.now_ms, replace=replace, again=again, times_ms=times_ms)
+        if has_changed:
+            self._count_change()
         return has_changed
 
     def values(self, name: str) -> patches.Json:
@@ -149,44 +192,57 @@ class Document:
             delta=patches.dumps(self.delta()),
             created_ms=self._created_ms,
             heard_ms=self.heard_ms,
+            version=self.version,
         )
         for name in SECTIONS:
             part = getattr(found, name)
             part.json, part.revision = self._stored[name].json or "{}", self.revision(name)
-            part.point = self._point(name, self._tag(name))
+            part.point = self.point(name)
             for path, stamp in self.section(name).stamps().items() if with_fields else ():
                 part.fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
         return found
 
     # ---- points ----
 
-    def _tag(self, name: str) -> str:
-        """Makes the points of other sections, devices and namespaces fail, and those of deleted documents."""
+    def _tag(self, name: str, revision: int) -> str:
+        """Makes the points of other sections, devices and homes fail, and those of deleted documents."""
         origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
-        if home := self.record.home:
-            origin = f"{home}/{origin}"
-        return base64.urlsafe_b64encode(hashlib.blake2s(origin.encode()).digest())[:6].decode()
+        until = self.record.unsealed_until
+        if self.version and self._home and self.key_revision and (not until or revision > until):
+            origin = f"{self._home.number}/{origin}"
+        digest = hashlib.blake2s(origin.encode()).digest()
+        return binascii.b2a_base64(digest[:6])[:6].translate(_URL_SAFE).decode()
 
-    def _point(self, name: str, tag: str) -> str:
-        return f"{self._revisions[name]:x}.{tag}"
+    def point(self, name: str) -> str:
+        revision = self._revisions[name]
+        return f"{revision:x}.{self._tag(name, revision)}"
+
+    def _revision_at(self, name: str, since: str, point: str) -> int:
+        """The revision of a point; -1 if it is not one of this section. point: the present one."""
+        if not (found := _POINT.fullmatch(since)):
+            return -1
+        revision = int(found[1], 16)
+        tag = self._tag(name, revision) if self.record.unsealed_until else point.partition(".")[2]
+        return revision if found[2] == tag else -1
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
-        """`patch`, `point` and `full` of a response."""
-        point = self._point(name, tag := self._tag(name))
-        if since == point:
+        """`patch`, `point`, `full` and `version` of a response."""
+        if since == (point := self.point(name)):
             return {"point": point}
-        revision = _revision_at(since, tag)
+        found: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
+        revision = self._revision_at(name, since, point)
         if text := flat.changes_since(self._stored[name], revision):
-            return {"point": point, "patch": text}
-        patch = self.section(name).changes_since(revision)
-        if patch is None:
-            return {"point": point, "patch": self._stored[name].json or "{}", "full": True}
-        return {"point": point, "patch": patches.dumps(patch)}
+            found["patch"] = text
+        elif (patch := self.section(name).changes_since(revision)) is not None:
+            found["patch"] = patches.dumps(patch)
+        else:
+            found["patch"], found["full"] = self._stored[name].json or "{}", True
+        return found
 
     def confirm(self, since: str) -> None:
         """Drops the history before this point, which the device has applied."""
         if len(self._stored["desired"].trail) > TRAIL_MIN:
-            self.section("desired").confirm(_revision_at(since, self._tag("desired")))
+            self.section("desired").confirm(self._revision_at("desired", since, self.point("desired")))
 
     # ---- the device's contact ----
 
@@ -199,7 +255,20 @@ class Document:
         before_ms, self.record.heard_ms = self.heard_ms, self._age_ms
         return not before_ms or self.now_ms - before_ms >= HEARD_EVERY_MS
 
-    # ---- repeated requests ----
+    # ---- repeated and late requests ----
+
+    def take_sequence(self, sequence: int) -> bool:
+        """Records that of a report. Returns whether it is new. Raises CONDITION_FAILED if it is late."""
+        record = self.record
+        latest = record.sequence if self._age_ms - record.sequence_ms < SEQUENCE_MS else 0
+        if sequence < latest:
+            message = (
+                f"the report of {self.device!r} is late: it has sequence {sequence}, and {latest} is stored."
+                f" If the device has counted anew, go on from there, or wait {SEQUENCE_MS // 60_000} minutes"
+            )
+            raise error(Reason.CONDITION_FAILED, message, field="sequence", revision=latest)
+        record.sequence, record.sequence_ms = sequence, self._age_ms
+        return sequence > latest
 
     def receipt(self, request_id: str, content: str) -> DeviceRecord.Receipt:
         digest = hashlib.blake2s(request_id.encode(), digest_size=8).digest()
@@ -207,12 +276,12 @@ class Document:
             id=int.from_bytes(digest), content=zlib.crc32(content.encode()), time_ms=self._age_ms
         )
 
-    def earlier_answer(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> int | None:
-        """The revision that an earlier attempt returned. Raises TOO_LATE if its receipt may be gone."""
+    def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:
+        """The receipt of an earlier attempt. Raises TOO_LATE if it may be gone."""
         kept = [each for each in self.record.receipts if each.time_ms >= self._age_ms - RECEIPT_MS]
         latest = next((each for each in reversed(kept) if each.id == receipt.id), None)
         if latest is not None and latest.content == receipt.content:
-            return latest.answer - 1
+            return latest
         reach_ms = self._age_ms - kept[0].time_ms if len(kept) >= RECEIPTS_MAX else RECEIPT_MS
         if waited_ms and waited_ms + TRANSIT_MS >= reach_ms:
             message = "the document no longer knows whether the first attempt took effect: read it"

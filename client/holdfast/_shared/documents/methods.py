@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import patches, schema
 from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.edits import Edit, Imported
+from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.search import Search, Tally
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.revised import ending_with
 from holdfast.errors import DeadlineError, HoldfastError, Reason, RefusedError, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import cache_pb2 as cache
@@ -34,6 +37,7 @@ PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
 PAGE_SCANS, PAGE_MS = 20, 250
 SCAN_KEYS, SEARCH_KEYS = 100, 500
 """That one scan returns, and that it examines at a shard. Other work runs between two scans."""
+_NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 _FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
@@ -42,8 +46,7 @@ class Store(Protocol):
 
     now_ms: int
     """The cluster's time at the last answer."""
-    home: int
-    """As Namespace.home."""
+    home: Home
     age_ms: int
     """How old the reads since the last write may be. 0: they are from the namespace's primary."""
 
@@ -119,69 +122,175 @@ def _condition(request: Any) -> int | None:
     return request.if_revision if request.HasField("if_revision") else None
 
 
-def _apply(document: Document, given: dict[str, patches.Json], rules: str, *, replace: bool) -> bool:
-    """Applies the patches and checks the schema in `rules`. Returns whether anything has changed."""
-    has_changed = False
-    for name, patch in given.items():
-        has_changed |= document.patch(name, patch, replace=replace)
-        if rules and name == "desired":
-            schema.check(rules, document.values(name))
-    return has_changed
+def _check_version(document: Document, request: Any) -> None:
+    found = document.key_revision and document.version
+    if request.HasField("if_version") and found != request.if_version:
+        has = f"has version {found}, not" if found else "has no document, so no version"
+        message = f"{document.device!r} {has} {request.if_version}: read it again"
+        raise error(Reason.CONDITION_FAILED, message, field="if_version", revision=found)
 
 
-async def _patch(
-    store: Store, request: Any, texts: dict[str, str], if_revision: int | None = None, since: str = ""
-) -> tuple[Document, int]:
-    """Patches a document, for Update and Sync. Returns it and the revision to answer with.
+def new_field(request: Any) -> str:
+    """What a request uses that needs feature level 4; empty: nothing."""
+    return next((field.name for field, _ in request.ListFields() if field.name in _NEW_FIELDS), "")
 
-    texts: the patch of each section; may be empty for Sync.
+
+def unfinished_upgrade(field: str) -> HoldfastError:
+    return invalid(field, "needs feature level 4: `holdfast cluster upgrade` tells how to get there")
+
+
+class _Written(NamedTuple):
+    """What `_write` has done.
+
+    Attributes:
+        document: with the changes.
+        revision: to answer with.
+        value: that the key has now.
     """
-    given = {name: patches.patch_of(text, name) for name, text in texts.items() if text}
-    rules = await store.schema() if "desired" in given else ""
+
+    document: Document
+    revision: int
+    value: bytes
+    is_created: bool = False
+    is_repeat: bool = False
+
+
+async def _write(
+    store: Store,
+    request: Any,
+    texts: dict[str, str],
+    content: str,
+    change: Callable[[Document], bool],
+    since: str = "",
+) -> _Written:
+    """Reads a document, changes it and writes it, for Update and Sync.
+
+    Args:
+        store: of the call.
+        request: names the device, and tells about repeats.
+        texts: the patch of each section that the request is about; may be empty for Sync.
+        content: tells the request from another with its id. Empty: it needs no receipt.
+        change: returns whether anything has changed. It is called again after a conflict.
+        since: a point that the device has applied.
+    """
     while True:
-        document, receipt = await _read(store, request.device), None
-        if request.request_id and given:
-            receipt = document.receipt(request.request_id, f"{texts} {request.replace} {if_revision}")
-            earlier = document.earlier_answer(
-                receipt, request.waited_ms and request.waited_ms + store.elapsed_ms
-            )
+        value, revision = await store.read(request.device.encode())
+        document, receipt = Document(request.device, value, revision, store.now_ms, store.home), None
+        if request.request_id and content:
+            receipt = document.receipt(request.request_id, content)
+            earlier = document.earlier(receipt, request.waited_ms and request.waited_ms + store.elapsed_ms)
             if earlier is not None:
-                return document, earlier
-        _check_revision(document, [*texts], if_revision)
+                return _Written(document, earlier.answer - 1, value, earlier.created, is_repeat=True)
         before = document.revision(*texts)
-        has_changed = _apply(document, given, rules, replace=request.replace)
+        is_later = request.sequence and texts.get("reported") and document.take_sequence(request.sequence)
+        has_changed = change(document)
         # A retry always stores its receipt, because the first attempt may still arrive.
-        must_write = has_changed or not document.key_revision or bool(receipt and request.waited_ms)
+        must_write = has_changed or not revision or bool(receipt and request.waited_ms)
         # A mirror sends devices their settings, but cannot record that it has heard them.
-        if not ("reported" in texts and not store.age_ms and document.hear()) and not must_write:
-            return document, before
+        should_write = not store.age_ms and (
+            ("reported" in texts and document.hear()) or is_later or (receipt and not request.first_attempt)
+        )
+        if not must_write and not should_write:
+            return _Written(document, before, value)
         if receipt is not None:
-            receipt.answer = 0 if has_changed else before + 1
+            receipt.answer, receipt.created = 0 if has_changed else before + 1, not revision
             document.record.receipts.append(receipt)
         if since:
             document.confirm(since)
-        swap = {"revision": document.key_revision, "value": document.encoded()}
         try:
-            if written := await _unless_changed(store, document, compare_and_set=swap):
-                document.key_revision = written
-                return document, written if has_changed else before
+            if stored := await _store(store, document):
+                answer = document.key_revision if has_changed else before
+                return _Written(document, answer, stored, not revision)
         except HoldfastError as problem:
             if must_write or problem.reason not in _FULL:
                 raise
-            return document, before  # a full cluster still sends devices their settings
+            return _Written(document, before, value)  # a full cluster still sends devices their settings
+
+
+async def _store(store: Store, document: Document) -> bytes:
+    """Writes the document. Returns the value that its key has now; empty if another write came first."""
+    value = document.encoded()
+    swap = {"revision": document.key_revision, "value": value, "ends_with_revision": document.version > 0}
+    if written := await _unless_changed(store, document, compare_and_set=swap):
+        document.key_revision = written
+        return ending_with(value, written) if document.version else value
+    return b""
 
 
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
     texts = {name: text for name in SECTIONS if (text := getattr(request, name))}
     if not texts:
         raise invalid("desired", "is required, unless reported or labels is given")
-    _, revision = await _patch(store, request, texts, _condition(request))
-    return pb.DevicesUpdateResponse(revision=revision)
+    if not store.home.seals and (field := new_field(request)):
+        raise unfinished_upgrade(field)
+    given = {name: patches.patch_of(text, name) for name, text in texts.items()}
+    edit = Edit(given, request.replace, request.replace_paths, request.resend)
+    rules = await store.schema() if "desired" in given else ""
+    response = pb.DevicesUpdateResponse()
+
+    def change(document: Document) -> bool:
+        _check_revision(document, [*texts], _condition(request))
+        _check_version(document, request)
+        response.Clear()
+        if request.with_documents and document.key_revision:
+            response.previous.CopyFrom(document.message(with_fields=True))
+        response.changes.CopyFrom(edit.apply(document))
+        if rules:
+            schema.check(rules, document.values("desired"))
+        return response.changes.ByteSize() > 0
+
+    content = f"{texts} {request.replace} {_condition(request)}"
+    if request.resend or request.replace_paths:
+        content += f" {request.resend} {request.replace_paths[:]}"
+    document, revision, value, is_created, is_repeat = await _write(store, request, texts, content, change)
+    if is_repeat:
+        response.Clear()
+    response.revision, response.version = revision, document.version
+    response.created, response.repeated = is_created, is_repeat
+    if request.with_documents:
+        stored = Document(request.device, value, document.key_revision, store.now_ms, store.home)
+        response.current.CopyFrom(stored.message(with_fields=True))
+    return response
 
 
 async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncResponse:
-    document, _ = await _patch(store, request, {"reported": request.reported}, since=request.since)
-    return pb.DevicesSyncResponse(request_id=request.request_id, **document.changes("desired", request.since))
+    text, since = request.reported, request.since
+    texts, report = {"reported": text}, patches.patch_of(text, "reported") if text else None
+
+    def change(document: Document) -> bool:
+        return report is not None and document.patch("reported", report, replace=request.replace)
+
+    content = f"{texts} {request.replace} None" if text and request.request_id else ""
+    document = (await _write(store, request, texts, content, change, since)).document
+    return pb.DevicesSyncResponse(request_id=request.request_id, **document.changes("desired", since))
+
+
+async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.DevicesImportResponse:
+    if not store.home.seals:
+        raise unfinished_upgrade("document")
+    imported, results = Imported(request.document), pb.DevicesImportResponse
+    if (rules := await store.schema()) and imported.values["desired"]:
+        schema.check(rules, imported.values["desired"])
+    content = f"{imported.values} {request.document.version} {request.overwrite}"
+    while True:
+        document = await _read(store, request.device)
+        receipt = document.receipt(request.request_id, content)
+        receipt.created = not document.key_revision
+        if request.request_id and (earlier := document.earlier(receipt, 0)) is not None:
+            receipt = earlier
+            break
+        if document.key_revision:
+            is_same = imported.has_values_of(document)
+            if not request.overwrite or (is_same and request.document.version <= document.version):
+                result = results.RESULT_UNCHANGED if is_same else results.RESULT_KEPT
+                return results(result=result, version=document.version)
+        imported.apply(document)
+        if request.request_id:
+            document.record.receipts.append(receipt)
+        if request.dry_run or await _store(store, document):
+            break
+    result = results.RESULT_CREATED if receipt.created else results.RESULT_REPLACED
+    return results(result=result, version=document.version)
 
 
 async def missed(store: Store, request: pb.DevicesWatchRequest) -> pb.DevicesWatchResponse:
@@ -199,13 +308,16 @@ async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetRespo
 
 
 async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
+    if not store.home.seals and (field := new_field(request)):
+        raise unfinished_upgrade(field)
     while (document := await _read(store, request.device)).key_revision:
         if request.created_ms not in (0, document.record.created_ms):
             break
         _check_revision(document, ["desired"], _condition(request))
+        _check_version(document, request)
         removal = {"if_revision": document.key_revision, "removes": store.has_queues}  # its row goes too
         if await _unless_changed(store, document, delete=removal):
-            return pb.DevicesDeleteResponse(deleted=True)
+            return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     return pb.DevicesDeleteResponse()
 
 
@@ -300,8 +412,9 @@ UNARY: Final[dict[str, Callable[[Store, Any], Awaitable[Any]]]] = {
     "Count": count,
     "Sync": sync,
     "Delete": delete,
+    "Import": import_document,
     "GetSchema": get_schema,
     "SetSchema": set_schema,
 }
 SEARCHES: Final = frozenset(("List", "Find", "Count"))
-WRITES: Final = frozenset(("Update", "Sync", "Delete", "SetSchema"))
+WRITES: Final = frozenset(("Update", "Sync", "Delete", "Import", "SetSchema"))

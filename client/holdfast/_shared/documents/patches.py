@@ -6,7 +6,10 @@ import itertools
 import json
 import math
 import re
+import struct
+import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
+from decimal import Decimal
 from typing import Any, Final
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
@@ -16,6 +19,7 @@ FIELDS_MAX: Final = 1000
 LEVELS_MAX: Final = 32
 PATH_BYTES_MAX: Final = 512
 INTEGER_BITS_MAX: Final = 1024  # the range of a double
+FLOAT32_DIGITS: Final = 7
 
 Json = dict[str, Any]
 Path = tuple[str, ...]
@@ -44,6 +48,11 @@ def loads(text: str) -> Any:
 def pointer(path: Iterable[object]) -> str:
     """The JSON Pointer of a path."""
     return "".join("/" + str(name).replace("~", "~0").replace("/", "~1") for name in path)
+
+
+def path_of(text: str) -> Path:
+    """The reverse of `pointer`."""
+    return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.split("/")[1:])
 
 
 def printable(text: str) -> str:
@@ -199,22 +208,106 @@ def is_identical(one: Any, other: Any) -> bool:
     return one is other or (one == other and repr(one) == repr(other))
 
 
+def difference(before: Json, after: Json) -> Json:
+    """The patch that makes one document into the other."""
+    found: Json = dict.fromkeys(name for name in before if name not in after)
+    for name, new in after.items():
+        old = before.get(name)
+        if type(old) is type(new) is dict:
+            if inner := difference(old, new):
+                found[name] = inner
+        elif not is_identical(old, new):
+            found[name] = new
+    return found
+
+
+def at(document: Any, path: Path) -> Any:
+    """The value at a path; None if there is none."""
+    for name in path:
+        document = document.get(name) if type(document) is dict else None
+    return document
+
+
+def replacing(before: Json, patch: Json, path: Path) -> Json:
+    """The patch, changed so that its object at the path replaces that of the document."""
+    name, old = path[0], before.get(path[0])
+    if type(old) is not dict or type(patch[name]) is not dict:
+        return patch
+    if path[1:]:
+        return patch | {name: replacing(old, patch[name], path[1:])}
+    return patch | {name: _with_deletions(old, patch[name])}
+
+
+def _with_deletions(old: Any, given: Any) -> Any:
+    if type(old) is not dict or type(given) is not dict:
+        return given
+    return dict.fromkeys(old) | {name: _with_deletions(old.get(name), each) for name, each in given.items()}
+
+
+# ---- whether a device agrees ----
+
+
 def delta(desired: Json, reported: Json) -> Json:
     """The desired fields that are not reported with the same value."""
     found: Json = {}
     for name, wanted in desired.items():
-        actual = reported.get(name)
-        if type(wanted) is type(actual) is dict:
-            if inner := delta(wanted, actual):
+        actual = _named(reported, name)
+        if wanted and type(wanted) is dict and (actual is None or type(actual) is dict):
+            if inner := delta(wanted, actual or {}):
                 found[name] = inner
-        elif wanted != actual or not _agree_on_booleans(wanted, actual):
+        elif not agrees(wanted, actual):
             found[name] = wanted
     return found
 
 
-def _agree_on_booleans(one: Any, equal: Any) -> bool:
-    if isinstance(one, dict):
-        return all(_agree_on_booleans(value, equal[name]) for name, value in one.items())
-    if isinstance(one, list):
-        return all(map(_agree_on_booleans, one, equal))
-    return isinstance(one, bool) == isinstance(equal, bool)
+def agrees(wanted: Any, actual: Any) -> bool:
+    """Whether a device that reports `actual` has the desired value. None: it reports nothing there."""
+    kind = type(wanted)
+    if kind is dict and (actual is None or type(actual) is dict):
+        return not delta(wanted, actual or {})
+    if kind is dict or kind is list:
+        return _is_same(wanted, actual)
+    if wanted == actual:
+        return (kind is bool) == (type(actual) is bool)
+    if kind is str:
+        return type(actual) is str and _composed(wanted) == _composed(actual)
+    if {kind, type(actual)} == {int, float}:
+        return Decimal(repr(wanted)) == Decimal(repr(actual))  # 1e23 is not exactly 10 ** 23
+    return kind is type(actual) is float and _is_float32_of(wanted, actual)
+
+
+def _is_same(wanted: Any, actual: Any) -> bool:
+    """For an array and all within it. It is one value, so the device may have nothing more there."""
+    if wanted in ([], {}) and actual in ([], {}):
+        return True  # Lua and PHP have one empty table for both
+    if type(wanted) is list:
+        return type(actual) is list and len(wanted) == len(actual) and all(map(_is_same, wanted, actual))
+    if type(wanted) is dict:
+        if type(actual) is not dict:
+            return False
+        one, other = ({_composed(name): value for name, value in each.items()} for each in (wanted, actual))
+        return all(_is_same(one.get(name), other.get(name)) for name in one | other)
+    return agrees(wanted, actual)
+
+
+def _composed(text: str) -> str:
+    return unicodedata.normalize("NFC", text)
+
+
+def _named(values: Json, name: str) -> Any:
+    found = values.get(name)
+    if found is None and not name.isascii():
+        return values.get(_composed(name), values.get(unicodedata.normalize("NFD", name)))
+    return found
+
+
+def _is_float32_of(wanted: float, actual: float) -> bool:
+    """Whether `actual` is what a device prints that keeps `wanted` in 32 bits: 21.299999 for 21.3.
+
+    A tolerance would hide small changes of a setting. So would whole numbers, and those with few digits.
+    """
+    digits = len(Decimal(repr(actual)).as_tuple().digits)
+    if digits < FLOAT32_DIGITS or actual.is_integer() or abs(wanted) >= 1 << 24:
+        return False
+    (single,) = struct.unpack("f", struct.pack("f", wanted))
+    return float(f"{single:.{digits}g}") == actual

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import operator
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
@@ -160,13 +160,34 @@ class Section:
                 break
         return ()
 
-    def patch(self, patch: Json, now_ms: int, *, replace: bool) -> bool:
-        """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit."""
+    def patch(
+        self,
+        patch: Json,
+        now_ms: int,
+        *,
+        replace: bool,
+        again: Collection[Path] = (),
+        times_ms: Mapping[Path, int] | None = None,
+    ) -> bool:
+        """Applies a patch. Returns whether anything changed. Raises INVALID if the result exceeds a limit.
+
+        again: fields and deletions of the patch that count as changes in any case.
+        times_ms: for the changed fields at or below these paths, in place of `now_ms`.
+        """
         values = patches.merged({} if replace else self.values, patch)
         index = len(self._revisions)
         tree = _restamped(self._tree, self.values, values, patch, index, replace)
-        if tree == self._tree:
+        if tree == self._tree and not again:
             return False
+        for path in again:
+            if patches.at(values, path) is not None:
+                patches.at(tree, path[:-1])[path[-1]] = index
+            else:
+                self._deleted.pop(path, None)  # the newest deletions come last
+                self._deleted[path] = index
+        self._trail.insert(0, self._revisions[-1] if index else 0)
+        if times_ms:
+            self._backdate(tree, index, times_ms, now_ms)
         used = _indexes(tree)
         patches.check_count(len(used), self._name, "would have")
         self._stored.json = patches.within_size(patches.dumps(values), self._name, "would have")
@@ -175,12 +196,21 @@ class Section:
             self._deleted = {path: at for path, at in self._deleted.items() if path not in present}
         for path in _lost(self._tree, tree):
             self._deleted[path] = index
-        self._trail.insert(0, self._revisions[-1] if index else 0)
         self._revisions.append(PENDING)
         self._times_ms.append(now_ms - self._created_ms)
         self.values, self._tree = values, tree
         self._store(used, TRAIL_MAX[self._name])
         return True
+
+    def _backdate(self, tree: Tree, index: int, times_ms: Mapping[Path, int], now_ms: int) -> None:
+        """Adds a stamp for each time, for the fields that have `index`. Fields without a time keep that."""
+        indexes = {now_ms: index}
+        for path in [path for path, each in patches.fields(tree).items() if each == index]:
+            above = (path[:depth] for depth in range(len(path), -1, -1))
+            time_ms = next((times_ms[each] for each in above if each in times_ms), now_ms)
+            patches.at(tree, path[:-1])[path[-1]] = indexes.setdefault(time_ms, index + len(indexes))
+        self._revisions += [PENDING] * len(indexes)
+        self._times_ms += [time_ms - self._created_ms for time_ms in indexes]
 
     def confirm(self, revision: int) -> None:
         """Drops the revisions before this one, which the device has applied."""

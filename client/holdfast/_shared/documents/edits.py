@@ -1,0 +1,112 @@
+"""What an update and an import do to a document. Errors are INVALID."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.v1 import devices_pb2 as pb
+
+IMPORTED_VERSION_MAX: Final = 2**31 - 1
+TIMES_MAX: Final = 10 * patches.FIELDS_MAX
+"""Of an imported section. Inner objects and fields that are gone may have one too."""
+
+
+class Edit:
+    """The patches of an update, by section, and its options of the same names."""
+
+    def __init__(
+        self, given: dict[str, Json], replace: bool, replace_paths: Sequence[str], resend: bool
+    ) -> None:
+        self._given, self._replace, self._resend = given, replace, resend
+        if len(replace_paths) > patches.FIELDS_MAX:
+            raise invalid(
+                "replace_paths", f"has {len(replace_paths)} paths, at most {patches.FIELDS_MAX} are allowed"
+            )
+        self._replaced = [patches.path_of(f"/{text}") for text in dict.fromkeys(replace_paths)]
+        for path in self._replaced:
+            if len(path) < 2 or patches.at(given, path) is None:
+                problem = (
+                    f"{patches.where(path)} is not set by this update: name an object such as desired/wifi"
+                )
+                raise invalid("replace_paths", problem)
+        if resend and not given.get("desired"):
+            raise invalid("resend", "needs the desired fields that are to be sent again")
+
+    def apply(self, document: Document) -> pb.DeviceChanges:
+        changes = pb.DeviceChanges()
+        for name in reversed(self._given):  # a report comes first, as it tells whether the device has drifted
+            patch, before, again = self._given[name], document.values(name), {}
+            for path in self._replaced:
+                if path[0] == name:
+                    patch = patches.replacing(before, patch, path[1:])
+            after = patches.merged({} if self._replace else before, patch)
+            if name == "desired" and document.version:
+                again = self._sent_again(before, after, document)
+                resent: Json = {}
+                for path, value in again.items():
+                    patches.put(resent, path, value)
+                changes.resent = patches.dumps(resent) if resent else ""
+            document.patch(name, patch, replace=self._replace, again=again)
+            if changed := patches.difference(before, after):
+                setattr(changes, name, patches.dumps(changed))
+        return changes
+
+    def _sent_again(self, before: Json, after: Json, document: Document) -> dict[Path, object]:
+        """The fields and deletions that change nothing, but that the device is to get."""
+        same = {
+            path: value
+            for path, value in patches.fields(self._given["desired"]).items()
+            if patches.is_identical(patches.at(before, path), value)
+            and patches.is_identical(patches.at(after, path), value)
+        }
+        if self._resend or not same:
+            return same
+        reported = document.values("reported")
+        return {
+            path: value
+            for path, value in same.items()
+            if value is not None
+            and (actual := patches.at(reported, path)) is not None
+            and not patches.agrees(value, actual)
+        }
+
+
+class Imported:
+    """A document from elsewhere.
+
+    Attributes:
+        values: of each section.
+    """
+
+    def __init__(self, given: pb.DeviceDocument) -> None:
+        if given.version > IMPORTED_VERSION_MAX:
+            raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
+        self._given = given
+        self.values: dict[str, Json] = {}
+        for name in SECTIONS:
+            section = getattr(given, name)
+            self.values[name] = patches.merged({}, patches.patch_of(section.json or "{}", name))
+            if len(section.fields) > TIMES_MAX:
+                raise invalid(name, f"has {len(section.fields)} times, at most {TIMES_MAX} are allowed")
+            for field in section.fields:
+                if field.path[:1] not in ("", "/"):
+                    raise invalid(name, f"a time needs a path such as /net/mtu, not {field.path[:40]!r}")
+
+    def has_values_of(self, document: Document) -> bool:
+        return not any(patches.difference(document.values(name), self.values[name]) for name in SECTIONS)
+
+    def apply(self, document: Document) -> None:
+        """Replaces all sections. A time in the future counts as now."""
+        for name in SECTIONS:
+            times_ms = {
+                patches.path_of(field.path): min(field.time_ms, document.now_ms)
+                for field in getattr(self._given, name).fields
+                if field.time_ms
+            }
+            document.patch(name, self.values[name], replace=True, times_ms=times_ms)
+        document.version = max(document.version, self._given.version)

@@ -1,0 +1,168 @@
+"""Wherever the bytes of a document go, its device misses nothing, and versions never fall."""
+
+import asyncio
+import json
+import random
+
+import pytest
+from holdfast._shared.documents import methods
+from holdfast._shared.documents.home import LEAP, home_of
+from holdfast._shared.revised import ending_with
+from holdfast.errors import InvalidError
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import devices_pb2 as pb
+from holdfast_chaos.checkers.services.fleet import merge
+
+
+class Place:
+    """A namespace of one shard, as `methods.Store`. Each counts revisions from 1."""
+
+    now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
+
+    def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True, is_mirror=False):
+        self.home = home_of(name, drawn, incarnation, seals, is_mirror)
+        self.keys, self.revision = {}, 0
+
+    def upgrade(self):
+        self.home = self.home._replace(seals=True)
+
+    def put(self, value, name="d"):
+        self.revision += 1
+        self.keys[name.encode()] = value, self.revision
+
+    def get(self):
+        return self.keys[b"d"][0]
+
+    async def read(self, key):
+        return self.keys.get(key, (b"", 0))
+
+    async def schema(self):
+        return ""
+
+    async def ask(self, operation):
+        swap = operation.compare_and_set
+        assert swap.ends_with_revision == self.home.seals
+        value = ending_with(swap.value, self.revision + 1) if swap.ends_with_revision else swap.value
+        self.put(value, operation.key.decode())
+        return cache.Result(revision=self.revision)
+
+    def call(self, method, device="d", **fields):
+        request = getattr(pb, f"Devices{method}Request")(device=device, **fields)
+        with pytest.raises(StopIteration) as done:  # nothing here waits
+            methods.UNARY[method](self, request).send(None)
+        return done.value.value
+
+    def set(self, device="d", **desired):
+        return self.call("Update", device, desired=json.dumps(desired))
+
+
+OTHERS = {
+    "another namespace": lambda _: Place("other"),
+    "the namespace, created again": lambda _: Place(drawn=7),
+    "a rebuilt cluster": lambda _: Place(incarnation=2),
+    "the same namespace": lambda first: first,
+}
+
+
+@pytest.mark.parametrize("other", OTHERS)
+@pytest.mark.parametrize("changes", range(4))
+def test_old_points_of_a_copy_give_a_full_sync(other, changes):
+    """Also if the copy, or one of its changes, gets the revision of the point."""
+    first, points = Place(), []
+    for number in range(3):
+        first.set(a=number)
+        points.append(first.call("Sync").point)
+    for gap in range(5):
+        place = OTHERS[other](first)
+        saved = first.get()
+        version = first.call("Get").document.version
+        place.revision += gap
+        place.put(saved)
+        for number in range(changes):
+            place.set(b=f"{gap} {number}")
+        assert all(place.call("Sync", since=point).full for point in points)
+        assert place.call("Get").document.version == version + LEAP + changes
+
+
+def test_a_copy_under_another_name_takes_no_points_along():
+    """Nor do those of the document that it overwrites, which was created in the same millisecond."""
+    place = Place()
+    place.set(a=1)
+    place.set("e", a=2)
+    points = [place.call("Sync", name).point for name in "de"]
+    place.put(place.get(), "e")
+    assert all(place.call("Sync", "e", since=point).full for point in points)
+
+
+def test_a_recovery_is_a_copy_although_revisions_stay():
+    """The device may have had a change that is lost."""
+    place = Place()
+    place.set(a=1)
+    point = place.call("Sync").point
+    place.home = Place(incarnation=2).home
+    found = place.call("Sync", since=point)
+    assert (found.full, found.version) == (True, 1 + LEAP)
+
+
+@pytest.mark.parametrize("seals", [True, False])
+def test_a_second_restore_leaps_beyond_the_first(seals):
+    """Also of a backup from before feature level 4."""
+    place = Place(seals=seals)
+    place.now_ms = 1_700_000_000_000
+    place.set(a=1)
+    place.upgrade()
+    backup, seen = place.get(), place.set(a=2).version
+    for minutes in (1, 2):
+        place.revision = 1000 * (place.now_ms + 60_000 * minutes)
+        place.put(backup)
+        assert place.call("Get").document.version > seen
+        seen = max(place.set(a=number).version for number in range(50))
+
+
+def test_a_mirror_has_the_versions_of_its_source_until_it_is_promoted():
+    """A device may go back to the primary."""
+    source, mirror = Place(), Place(drawn=5, is_mirror=True)
+    source.set(a=1)
+    mirror.put(source.get())
+    assert mirror.call("Get").document.version == 1
+    mirror.home = mirror.home._replace(is_mirror=False)
+    assert mirror.set(a=2).version == 2 + LEAP
+
+
+def test_an_upgrade_keeps_points_and_starts_versions():
+    """Before it, what older nodes would do differently is refused."""
+    place = Place(seals=False)
+    assert place.set(a=1, b=1).version == 0
+    old = place.call("Sync").point
+    place.set(a=2)
+    latest = place.call("Sync", since=old).point
+    for method, fields in (("Update", {"desired": '{"a":2}', "resend": True}), ("Import", {})):
+        with pytest.raises(InvalidError, match="feature level 4"):
+            asyncio.run(methods.UNARY[method](place, getattr(pb, f"Devices{method}Request")(**fields)))
+    place.upgrade()
+    assert place.call("Sync", since=latest, reported='{"r":1}').point == latest
+    assert place.set(c=3).version == 3
+    assert [place.call("Sync", since=point).patch for point in (old, latest)] == ['{"a":2,"c":3}', '{"c":3}']
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_a_device_has_its_settings_after_any_sync(seed):
+    """The current bytes move among namespaces, some from before feature level 4, whose revisions coincide."""
+    rng = random.Random(seed)
+    places = [Place(f"old{n}", seals=False) for n in range(2)] + [Place("new", 1)]
+    place, wanted, known = places[0], {}, {"": {}}
+    place.set()
+    for step in range(25):
+        if step == seed % 5:
+            for each in places:
+                each.upgrade()
+        if place.home.seals and rng.random() < 0.3:
+            saved, place = place.get(), rng.choice(places)
+            place.put(saved)
+        patch = {rng.choice("abc"): rng.choice([None, step])}
+        place.set(**patch)
+        wanted = merge(wanted, patch)
+        for point, settings in [*known.items()]:
+            found = place.call("Sync", since=point)
+            assert merge({} if found.full else settings, json.loads(found.patch or "{}")) == wanted
+            known[found.point] = wanted
