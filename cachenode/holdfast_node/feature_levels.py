@@ -37,6 +37,7 @@ FEATURES: Final = {
         "queues of changes",
         "jobs, which only the administrators of their namespace can write",
         "mirrors of namespaces in other clusters",
+        "rollouts",
         "shards search and count their devices, which is faster",
         "versions and imports of device documents, and full syncs after they were copied",
     ),
@@ -58,6 +59,7 @@ EVICTION_LEVEL: Final = 4
 QUEUES_LEVEL: Final = 4
 JOBS_LEVEL: Final = 4
 MIRRORS_LEVEL: Final = 4
+ROLLOUTS_LEVEL: Final = 4
 DEVICE_SEARCH_LEVEL: Final = 4
 VERSIONS_LEVEL: Final = 4
 

@@ -71,6 +71,7 @@ from holdfast_node.rpc.placement.comparison import Comparison
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.recovery import RecoveryService
 from holdfast_node.rpc.placement.service import PlacementService
+from holdfast_node.rpc.rollouts.service import RolloutsService
 from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
@@ -516,6 +517,7 @@ class NodeParts:
         for_devices = devices.methods()
         methods = [
             *for_devices,
+            *RolloutsService(context, self._core, devices.store, placement.create_namespace).methods(),
             *self._cache.methods(),
             *ChangesService(context, queues, self._forwarder).methods(),
             *MirrorsService(context, self._core, self._gateway, leader).methods(),

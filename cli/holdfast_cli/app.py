@@ -41,6 +41,7 @@ from holdfast_cli.devices import simulate
 from holdfast_cli.jobs import job, worker
 from holdfast_cli.mirror import command as mirror
 from holdfast_cli.recovery import command as recover
+from holdfast_cli.rollouts import command as rollout
 from holdfast_cli.server import dev, serve, wal
 from holdfast_cli.shell import command as shell
 from holdfast_cli.warm import command as warm
@@ -85,6 +86,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "put": (keys, "Writes a key."),
     "recover": (recover, "Revives a cluster that has lost a majority for good."),
     "role": (role, "Manages roles and their rights."),
+    "rollout": (rollout, "Changes the settings of many devices in stages."),
     "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
     "scan": (scan, "Lists keys in order, with their values."),
     "serve": (serve, "Runs a node, or several, until SIGTERM or Ctrl-C."),

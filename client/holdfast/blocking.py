@@ -32,6 +32,7 @@ from holdfast.client import Client
 from holdfast.devices import BlockingDevices
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.rollouts import BlockingRollouts
 from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
 from holdfast.watch import Watch
 
@@ -111,6 +112,11 @@ class BlockingClient(Adapter[Client]):
     def devices(self) -> BlockingDevices:
         """See `Client.devices`."""
         return BlockingDevices(self)
+
+    @property
+    def rollouts(self) -> BlockingRollouts:
+        """See `Client.rollouts`."""
+        return BlockingRollouts(self)
 
     @property
     def changes(self) -> BlockingChangeQueues:

@@ -68,6 +68,7 @@ from holdfast.watch import Watch, WatchDriver
 if TYPE_CHECKING:
     from holdfast.changes import ChangeQueues
     from holdfast.devices import Devices
+    from holdfast.rollouts import Rollouts
 
 _BOUNDED = (None, Level.BOUNDED)
 
@@ -112,6 +113,13 @@ class Client:
         from holdfast.devices import Devices, _remote  # most programs never load them
 
         return Devices(self, _remote.RemoteDevices(self._backend))  # type: ignore[arg-type]  # a session
+
+    @property
+    def rollouts(self) -> Rollouts:
+        """The rollouts of the namespace, which change the settings of many devices in stages."""
+        from holdfast.rollouts import Rollouts
+
+        return Rollouts(self)
 
     @property
     def changes(self) -> ChangeQueues:

@@ -142,6 +142,7 @@ STOPS_AT = {
         "holdfast._shared.documents.*",
         "holdfast.devices.*",
         "holdfast.changes.*",
+        "holdfast.rollouts.*",
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",
         "holdfast._shared.network.channels",

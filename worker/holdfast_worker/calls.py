@@ -6,9 +6,14 @@ from typing import Any, Final
 
 from holdfast import Client
 from holdfast._session import unary
-from holdfast.v1 import access_pb2, mirrors_pb2, placement_pb2
+from holdfast.v1 import access_pb2, mirrors_pb2, placement_pb2, rollouts_pb2
 
-_MODULES: Final = {"Access": access_pb2, "Mirrors": mirrors_pb2, "Placement": placement_pb2}
+_MODULES: Final = {
+    "Access": access_pb2,
+    "Mirrors": mirrors_pb2,
+    "Placement": placement_pb2,
+    "Rollouts": rollouts_pb2,
+}
 
 
 def client_of(client: Client, namespace: str) -> Client:

@@ -23,5 +23,6 @@ class Kind(NamedTuple):
 
 KINDS: Final = {
     "write-behind": Kind("holdfast_worker.write_behind.job", "database"),
+    "rollout": Kind("holdfast_worker.rollout.job"),
     "mirror": Kind("holdfast_worker.mirror.job", "cluster", deleted_by="holdfast mirror delete"),
 }

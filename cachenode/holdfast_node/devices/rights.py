@@ -15,7 +15,8 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     rights, name = grants.to_keys(namespace), getattr(named, "device", getattr(named, "prefix", ""))
     may_read, may_write = (name.encode().startswith(prefixes) for prefixes in rights)
     is_permitted = {
-        "Get": may_read, "List": may_read, "Watch": may_read, "Import": may_write, "Delete": may_write,
+        "Get": may_read and (may_write or not getattr(request, "fetch", False)),
+        "List": may_read, "Watch": may_read, "Import": may_write, "Delete": may_write,
         "Update": may_write and (may_read or not getattr(request, "with_documents", False)),
         "Sync": may_read and may_write, "GetSchema": any(rights), "SetSchema": grants.administers(namespace),
         "Find": may_read, "Count": may_read, "WatchFleet": may_read,
@@ -33,6 +34,13 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     )
     refusal.field = field
     raise refusal
+
+
+def only_observes(caller: Caller, namespace: str, device: str) -> bool:
+    """Whether the caller may read the document, but could not sync for the device."""
+    grants = caller.grants("Devices/Watch")
+    may_read, may_write = (device.encode().startswith(prefixes) for prefixes in grants.to_keys(namespace))
+    return may_read and not may_write and not grants.is_device_in(namespace)
 
 
 def _beyond_a_device(method: str, request: Any) -> str:

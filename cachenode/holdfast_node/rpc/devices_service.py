@@ -18,7 +18,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Eviction
 from holdfast_node.devices.fleet_watch import FleetCall, keys_request
-from holdfast_node.devices.rights import authorize
+from holdfast_node.devices.rights import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
 from holdfast_node.feature_levels import DEVICES_LEVEL, VERSIONS_LEVEL
@@ -99,7 +99,7 @@ class DevicesService:
         self._check(call.caller, "SetSchema", request)
         is_recorded = self._context.gate.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
-            response = await methods.set_schema(self._store(request.namespace, call), request)
+            response = await methods.set_schema(self.store(request.namespace, call), request)
         await asyncio.sleep(1.1 * SCHEMA_VALID_S)
         return response
 
@@ -140,7 +140,9 @@ class DevicesService:
             # Again, because a right may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
             is_device = self._context.gate.is_active and authorize(call.caller, namespace, method, request)
-            store = self._store(namespace, call)
+            store = self.store(namespace, call)
+            if is_device and method == "Get":
+                request.fetch = True
             if method in methods.WRITES:
                 response = await self._run_alone(queue, ticket, store, method, request)
             else:
@@ -156,7 +158,8 @@ class DevicesService:
             del self._tasks[ticket]
             queue.leave(ticket)
 
-    def _store(self, namespace: str, call: Call) -> ClusterStore:
+    def store(self, namespace: str, call: Call) -> ClusterStore:
+        """The keys of a namespace, for a call whose rights have been checked."""
         context, space = self._context, self._core.namespaces.get(namespace)
         drawn, is_mirror = (space.home, space.mirror.is_copy) if space else (0, False)
         seals = context.feature_level >= VERSIONS_LEVEL
@@ -258,7 +261,9 @@ class DevicesService:
             self._context.gate.listeners.discard(check_again)
 
     async def _changes(self, call: Call, request: Any) -> pb.DevicesWatchResponse:
-        response = await methods.missed(store := self._store(request.namespace, call), request)
+        store, gate = self.store(request.namespace, call), self._context.gate
+        observes = gate.is_active and only_observes(call.caller, request.namespace, request.device)
+        response = await methods.missed(store, request, for_device=not observes)
         if store.age_ms:
             self._add_age(request.namespace, "Watch", store.age_ms, response)
         return response

@@ -26,6 +26,7 @@ from holdfast.v1 import (
     mirrors_pb2,
     placement_pb2,
     recovery_pb2,
+    rollouts_pb2,
 )
 
 from holdfast_node.requests.call import Call
@@ -51,6 +52,7 @@ def methods() -> list[Method]:
         backup_pb2,
         recovery_pb2,
         mirrors_pb2,
+        rollouts_pb2,
     )
     files = [module.DESCRIPTOR for module in (*ours, health_pb2, reflection_pb2)]
     for file in files:

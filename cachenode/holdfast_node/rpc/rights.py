@@ -61,7 +61,7 @@ _OF_MIRROR_JOBS: Final = frozenset(("Mirrors/Apply", "Mirrors/Renew", "Mirrors/S
 _FOR_NAMESPACE_READERS: Final = frozenset(("Placement/GetNamespaceFigures", "Placement/GetReadSample"))
 _NOT_RECORDED: Final = _FOR_ANY_USER | _OF_MIRROR_JOBS | _FOR_MONITORS | _FOR_NAMESPACE_READERS | {
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",
-    "Backup/WriteRecords",
+    "Backup/WriteRecords", "Rollouts/Get", "Rollouts/List", "Rollouts/Survey", "Rollouts/Step",
 }  # fmt: skip
 REQUEST_BYTES_MAX: Final = 16 << 10
 """A larger request is recorded without its fields."""
@@ -92,7 +92,7 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
 
 def _administers(grants: Grants, method: str, request: Any) -> bool:
     """Whether the method is about one namespace, on which the caller has the right admin."""
-    if method.startswith("Mirrors/"):
+    if method.startswith(("Mirrors/", "Rollouts/")):
         return grants.administers(request.namespace or DEFAULT_NAMESPACE)
     return method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name)
 
@@ -107,6 +107,8 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
     is_small = request.ByteSize() <= REQUEST_BYTES_MAX
     fields = MessageToDict(request, preserving_proto_field_name=True) if is_small else {}
     fields.pop("catalog", None)
+    if method == "Rollouts/Start":  # settings may be secrets
+        fields.get("plan", {}).pop("desired", None)
     try:
         yield
         result = "OK"

@@ -132,9 +132,13 @@ class Devices:
         )
         return updated_of(await self._call("Update", request, timeout_s))
 
-    async def get(self, device: str, *, timeout_s: float | None = None) -> Device | None:
-        """The document; None if there is none."""
-        found = await self._call("Get", pb.DevicesGetRequest(device=text(device, "device")), timeout_s)
+    async def get(self, device: str, *, fetch: bool = False, timeout_s: float | None = None) -> Device | None:
+        """The document; None if there is none.
+
+        fetch: the caller passes the settings on to the device, so rollouts count them as fetched.
+        """
+        request = pb.DevicesGetRequest(device=text(device, "device"), fetch=flag(fetch, "fetch"))
+        found = await self._call("Get", request, timeout_s)
         return device_of(found.document, found.age_ms) if found.HasField("document") else None
 
     async def sync(

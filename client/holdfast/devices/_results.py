@@ -50,8 +50,10 @@ class Device(_Aged):
         heard_ms: its last sync or report, up to 30 s early. None: never.
         version: rises by 1 with each change, and leaps after a restore or a copy. For `if_version`.
         age_ms: from a mirror: how old the document may be. 0: it is from the primary.
+        unfetched: a rollout waits for the device to fetch its settings.
     """
 
+    unfetched = False  # no field, as the age
     name: str
     desired: Section
     reported: Section
@@ -123,7 +125,7 @@ def changes_of(message: Any) -> Changes:
 
 def device_of(message: Any, age_ms: int) -> Device:
     desired, reported, labels = map(_section, (message.desired, message.reported, message.labels))
-    return Device(
+    device = Device(
         message.device,
         desired,
         reported,
@@ -132,6 +134,9 @@ def device_of(message: Any, age_ms: int) -> Device:
         message.created_ms,
         message.heard_ms or None,
     )._aged(age_ms, message.version)
+    if message.unfetched:
+        object.__setattr__(device, "unfetched", True)
+    return device
 
 
 def _section(message: Any) -> Section:

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import devices_pb2 as holdfast_dot_v1_dot_devices__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fholdfast/v1/device_record.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc3\x04\n\x0c\x44\x65viceRecord\x12\x12\n\ncreated_ms\x18\x01 \x01(\x04\x12\x15\n\x08heard_ms\x18\x02 \x01(\x12H\x00\x88\x01\x01\x12\x32\n\x07\x64\x65sired\x18\x03 \x01(\x0b\x32!.holdfast.v1.DeviceRecord.Section\x12\x33\n\x08reported\x18\x04 \x01(\x0b\x32!.holdfast.v1.DeviceRecord.Section\x12\x31\n\x06labels\x18\x05 \x01(\x0b\x32!.holdfast.v1.DeviceRecord.Section\x12\x33\n\x08receipts\x18\x06 \x03(\x0b\x32!.holdfast.v1.DeviceRecord.Receipt\x12\x0f\n\x07version\x18\x08 \x01(\r\x12\x0c\n\x04seal\x18\t \x01(\x06\x12\x16\n\x0eunsealed_until\x18\n \x01(\x04\x12\x10\n\x08sequence\x18\x0b \x01(\x04\x12\x13\n\x0bsequence_ms\x18\x0c \x01(\x12\x1al\n\x07Section\x12\x0c\n\x04json\x18\x01 \x01(\t\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\t\x12\x0e\n\x06stamps\x18\x03 \x03(\r\x12\x11\n\trevisions\x18\x04 \x03(\x04\x12\x10\n\x08times_ms\x18\x05 \x03(\x12\x12\r\n\x05trail\x18\x06 \x03(\x04\x1aX\n\x07Receipt\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x07\x12\x0e\n\x06\x61nswer\x18\x03 \x01(\x04\x12\x0f\n\x07time_ms\x18\x04 \x01(\x12\x12\x0f\n\x07\x63reated\x18\x05 \x01(\x08\x42\x0b\n\t_heard_msJ\x04\x08\x07\x10\x08\"Z\n\x0c\x44\x65viceSearch\x12/\n\tselection\x18\x01 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\n\n\x02\x62y\x18\x02 \x03(\t\x12\r\n\x05limit\x18\x03 \x01(\rB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fholdfast/v1/device_record.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xdc\x06\n\x0c\x44\x65viceRecord\x12\x12\n\ncreated_ms\x18\x01 \x01(\x04\x12\x15\n\x08heard_ms\x18\x02 \x01(\x12H\x00\x88\x01\x01\x12\x32\n\x07\x64\x65sired\x18\x03 \x01(\x0b\x32!.holdfast.v1.DeviceRecord.Section\x12\x33\n\x08reported\x18\x04 \x01(\x0b\x32!.holdfast.v1.DeviceRecord.Section\x12\x31\n\x06labels\x18\x05 \x01(\x0b\x32!.holdfast.v1.DeviceRecord.Section\x12\x33\n\x08receipts\x18\x06 \x03(\x0b\x32!.holdfast.v1.DeviceRecord.Receipt\x12\x0f\n\x07version\x18\x08 \x01(\r\x12\x0c\n\x04seal\x18\t \x01(\x06\x12\x16\n\x0eunsealed_until\x18\n \x01(\x04\x12\x10\n\x08sequence\x18\x0b \x01(\x04\x12\x13\n\x0bsequence_ms\x18\x0c \x01(\x12\x12-\n\x05marks\x18\x0f \x03(\x0b\x32\x1e.holdfast.v1.DeviceRecord.Mark\x1al\n\x07Section\x12\x0c\n\x04json\x18\x01 \x01(\t\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\t\x12\x0e\n\x06stamps\x18\x03 \x03(\r\x12\x11\n\trevisions\x18\x04 \x03(\x04\x12\x10\n\x08times_ms\x18\x05 \x03(\x12\x12\r\n\x05trail\x18\x06 \x03(\x04\x1aX\n\x07Receipt\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x07\x12\x0e\n\x06\x61nswer\x18\x03 \x01(\x04\x12\x0f\n\x07time_ms\x18\x04 \x01(\x12\x12\x0f\n\x07\x63reated\x18\x05 \x01(\x08\x1a\xe7\x01\n\x04Mark\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04step\x18\x03 \x01(\x04\x12\x0e\n\x06\x66ields\x18\x04 \x01(\t\x12\x10\n\x08standing\x18\x05 \x01(\x08\x12\x11\n\twithdrawn\x18\x06 \x01(\x08\x12\x11\n\tunchanged\x18\x07 \x01(\x08\x12\x15\n\x08given_ms\x18\x08 \x01(\x12H\x00\x88\x01\x01\x12\x17\n\nfetched_ms\x18\t \x01(\x12H\x01\x88\x01\x01\x12\x10\n\x08\x61nswered\x18\n \x01(\x08\x12\x11\n\tlisten_ms\x18\x0b \x01(\x04\x42\x0b\n\t_given_msB\r\n\x0b_fetched_msB\x0b\n\t_heard_msJ\x04\x08\x07\x10\x08\"Z\n\x0c\x44\x65viceSearch\x12/\n\tselection\x18\x01 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\n\n\x02\x62y\x18\x02 \x03(\t\x12\r\n\x05limit\x18\x03 \x01(\rB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -24,11 +24,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
   _globals['_DEVICERECORD']._serialized_start=76
-  _globals['_DEVICERECORD']._serialized_end=655
-  _globals['_DEVICERECORD_SECTION']._serialized_start=438
-  _globals['_DEVICERECORD_SECTION']._serialized_end=546
-  _globals['_DEVICERECORD_RECEIPT']._serialized_start=548
-  _globals['_DEVICERECORD_RECEIPT']._serialized_end=636
-  _globals['_DEVICESEARCH']._serialized_start=657
-  _globals['_DEVICESEARCH']._serialized_end=747
+  _globals['_DEVICERECORD']._serialized_end=936
+  _globals['_DEVICERECORD_SECTION']._serialized_start=485
+  _globals['_DEVICERECORD_SECTION']._serialized_end=593
+  _globals['_DEVICERECORD_RECEIPT']._serialized_start=595
+  _globals['_DEVICERECORD_RECEIPT']._serialized_end=683
+  _globals['_DEVICERECORD_MARK']._serialized_start=686
+  _globals['_DEVICERECORD_MARK']._serialized_end=917
+  _globals['_DEVICESEARCH']._serialized_start=938
+  _globals['_DEVICESEARCH']._serialized_end=1028
 # @@protoc_insertion_point(module_scope)

@@ -105,6 +105,69 @@ class DeviceRecord(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class Mark(_message.Message):
+        """What a rollout has done to the document. See docs/design/rollouts.md."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ID_FIELD_NUMBER: _builtins.int
+        NAME_FIELD_NUMBER: _builtins.int
+        STEP_FIELD_NUMBER: _builtins.int
+        FIELDS_FIELD_NUMBER: _builtins.int
+        STANDING_FIELD_NUMBER: _builtins.int
+        WITHDRAWN_FIELD_NUMBER: _builtins.int
+        UNCHANGED_FIELD_NUMBER: _builtins.int
+        GIVEN_MS_FIELD_NUMBER: _builtins.int
+        FETCHED_MS_FIELD_NUMBER: _builtins.int
+        ANSWERED_FIELD_NUMBER: _builtins.int
+        LISTEN_MS_FIELD_NUMBER: _builtins.int
+        id: _builtins.int
+        """A hash of the job's id."""
+        name: _builtins.str
+        step: _builtins.int
+        """The rollout's last step that wrote the document. Steps up to this one have no effect."""
+        fields: _builtins.str
+        """A JSON array with [path, depth, predecessor, holder] for each field: see marks.py."""
+        standing: _builtins.bool
+        withdrawn: _builtins.bool
+        """The values were taken back, or never given."""
+        unchanged: _builtins.bool
+        """The device had or reported the values before, so it proves nothing about them."""
+        given_ms: _builtins.int
+        fetched_ms: _builtins.int
+        answered: _builtins.bool
+        """The device was heard after it had fetched the values."""
+        listen_ms: _builtins.int
+        """For so long after `fetched_ms`, each contact is written."""
+        def __init__(
+            self,
+            *,
+            id: _builtins.int = ...,
+            name: _builtins.str = ...,
+            step: _builtins.int = ...,
+            fields: _builtins.str = ...,
+            standing: _builtins.bool = ...,
+            withdrawn: _builtins.bool = ...,
+            unchanged: _builtins.bool = ...,
+            given_ms: _builtins.int | None = ...,
+            fetched_ms: _builtins.int | None = ...,
+            answered: _builtins.bool = ...,
+            listen_ms: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "standing", b"standing", "step", b"step", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
+        _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
+        _WhichOneofReturnType__given_ms: _TypeAlias = _typing.Literal["given_ms"]  # noqa: Y015
+        _WhichOneofArgType__given_ms: _TypeAlias = _typing.Literal["_given_ms", b"_given_ms"]  # noqa: Y015
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__fetched_ms) -> _WhichOneofReturnType__fetched_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__given_ms) -> _WhichOneofReturnType__given_ms | None: ...
+
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
     DESIRED_FIELD_NUMBER: _builtins.int
@@ -116,6 +179,7 @@ class DeviceRecord(_message.Message):
     UNSEALED_UNTIL_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     SEQUENCE_MS_FIELD_NUMBER: _builtins.int
+    MARKS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -139,6 +203,10 @@ class DeviceRecord(_message.Message):
     def receipts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceRecord.Receipt]:
         """Oldest first."""
 
+    @_builtins.property
+    def marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceRecord.Mark]:
+        """Oldest first."""
+
     def __init__(
         self,
         *,
@@ -153,10 +221,11 @@ class DeviceRecord(_message.Message):
         unsealed_until: _builtins.int = ...,
         sequence: _builtins.int = ...,
         sequence_ms: _builtins.int = ...,
+        marks: _abc.Iterable[Global___DeviceRecord.Mark] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

@@ -295,17 +295,23 @@ class DevicesGetRequest(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
+    FETCH_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
+    fetch: _builtins.bool
+    """The caller passes the settings on to the device. For rollouts, the device has then fetched them, as after a Sync,
+    a Watch of `desired`, or its own Get. Needs the rights of Sync.
+    """
     def __init__(
         self,
         *,
         namespace: _builtins.str = ...,
         device: _builtins.str = ...,
+        fetch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "fetch", b"fetch", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -349,6 +355,7 @@ class DeviceDocument(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    UNFETCHED_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     delta: _builtins.str
     """A JSON object of the desired fields that are not reported with the same value. 1 is 1.0, a number is its
@@ -361,6 +368,8 @@ class DeviceDocument(_message.Message):
     """Starts at 1, and rises by 1 with each call that changes a section or sends a field again. It leaps by a million or
     more after a restore, a recovery, a promotion or a copy. 0: the cluster is below feature level 4.
     """
+    unfetched: _builtins.bool
+    """A rollout waits for the device to fetch its settings."""
     @_builtins.property
     def desired(self) -> Global___DeviceSection: ...
     @_builtins.property
@@ -380,10 +389,11 @@ class DeviceDocument(_message.Message):
         created_ms: _builtins.int = ...,
         heard_ms: _builtins.int = ...,
         version: _builtins.int = ...,
+        unfetched: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -87,6 +87,10 @@ class PlacementService:
         others["SetNamespace"] = self._queues.guarding(others["SetNamespace"])
         return methods_of(pb, "Placement", own | others)
 
+    async def create_namespace(self, request: pb.CreateNamespaceRequest, call: Call) -> Any:
+        """For another service, which has checked the caller's rights."""
+        return await self._admin.handlers()["CreateNamespace"](request, call)
+
     async def get_map(self, request: pb.GetMapRequest, call: Call) -> pb.GetMapResponse:
         routing, caller = self._context.routing, call.caller
         shards = caller.visible(routing.live_map())

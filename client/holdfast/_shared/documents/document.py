@@ -58,7 +58,10 @@ class Document:
     Attributes:
         key_revision: the revision of its key; 0 if the document does not exist yet. Set it after a write.
         version: includes the changes that were made to this object. 0: below feature level 4.
+        must_be_stored: it has changed in a way that raises neither a revision nor the version.
     """
+
+    must_be_stored = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
@@ -193,6 +196,7 @@ class Document:
             created_ms=self._created_ms,
             heard_ms=self.heard_ms,
             version=self.version,
+            unfetched=bool(self.unfetched_marks()),
         )
         for name in SECTIONS:
             part = getattr(found, name)
@@ -254,6 +258,13 @@ class Document:
         """Records a contact of the device. Returns whether the contact alone requires a write."""
         before_ms, self.record.heard_ms = self.heard_ms, self._age_ms
         return not before_ms or self.now_ms - before_ms >= HEARD_EVERY_MS
+
+    def unfetched_marks(self) -> list[DeviceRecord.Mark]:
+        """Those of the rollouts that wait for the device to fetch its settings."""
+        marks = self.record.marks[:]
+        return [
+            each for each in marks if not (each.withdrawn or each.unchanged or each.HasField("fetched_ms"))
+        ]
 
     # ---- repeated and late requests ----
 

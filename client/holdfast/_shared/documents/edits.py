@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.protocol.argument_types import invalid
@@ -52,9 +52,15 @@ class Edit:
                     patches.put(resent, path, value)
                 changes.resent = patches.dumps(resent) if resent else ""
             document.patch(name, patch, replace=self._replace, again=again)
+            if name == "desired" and document.record.marks:
+                marks.take_over(document, self._set_by_hand())
             if changed := patches.difference(before, after):
                 setattr(changes, name, patches.dumps(changed))
         return changes
+
+    def _set_by_hand(self) -> list[Path]:
+        replaced = [path[1:] for path in self._replaced if path[0] == "desired"]
+        return [marks.EVERYTHING] if self._replace else [*patches.fields(self._given["desired"]), *replaced]
 
     def _sent_again(self, before: Json, after: Json, document: Document) -> dict[Path, object]:
         """The fields and deletions that change nothing, but that the device is to get."""
@@ -109,4 +115,5 @@ class Imported:
                 if field.time_ms
             }
             document.patch(name, self.values[name], replace=True, times_ms=times_ms)
+        marks.take_over(document, [marks.EVERYTHING])
         document.version = max(document.version, self._given.version)

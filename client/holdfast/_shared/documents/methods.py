@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import patches, schema
+from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
 from holdfast._shared.documents.home import Home
@@ -97,6 +97,29 @@ def check_request(request: Any) -> None:
 async def _read(store: Store, device: str) -> Document:
     value, revision = await store.read(device.encode())
     return Document(device, value, revision, store.now_ms, store.home)
+
+
+async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:
+    """Reads a document, and stores it if `edit` says so. That is called again after a conflict."""
+    while True:
+        document = await _read(store, device)
+        if not await edit(document) or await _store(store, document):
+            return document
+
+
+async def _fetch(store: Store, device: str) -> Document:
+    """Reads a document for the device itself. Its rollouts learn that before the device gets their values."""
+    while True:
+        document = await _read(store, device)
+        if not document.record.marks or store.age_ms or not marks.note_fetch(document):
+            return document
+        try:
+            if await _store(store, document):
+                return document
+        except HoldfastError as problem:
+            if problem.reason not in _FULL:
+                raise
+            return document
 
 
 async def _unless_changed(store: Store, document: Document, **kind: Any) -> int:
@@ -185,10 +208,14 @@ async def _write(
         is_later = request.sequence and texts.get("reported") and document.take_sequence(request.sequence)
         has_changed = change(document)
         # A retry always stores its receipt, because the first attempt may still arrive.
-        must_write = has_changed or not revision or bool(receipt and request.waited_ms)
+        must_write = (
+            has_changed or document.must_be_stored or not revision or bool(receipt and request.waited_ms)
+        )
         # A mirror sends devices their settings, but cannot record that it has heard them.
         should_write = not store.age_ms and (
-            ("reported" in texts and document.hear()) or is_later or (receipt and not request.first_attempt)
+            ("reported" in texts and _hear(document, request))
+            or is_later
+            or (receipt and not request.first_attempt)
         )
         if not must_write and not should_write:
             return _Written(document, before, value)
@@ -205,6 +232,13 @@ async def _write(
             if must_write or problem.reason not in _FULL:
                 raise
             return _Written(document, before, value)  # a full cluster still sends devices their settings
+
+
+def _hear(document: Document, request: Any) -> bool:
+    """Records a sync or report. Returns whether the contact alone requires a write."""
+    if document.record.marks:
+        return document.hear() | marks.note_contact(document, is_sync=type(request) is pb.DevicesSyncRequest)
+    return document.hear()
 
 
 async def _store(store: Store, document: Document) -> bytes:
@@ -293,15 +327,18 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
     return results(result=result, version=document.version)
 
 
-async def missed(store: Store, request: pb.DevicesWatchRequest) -> pb.DevicesWatchResponse:
-    """One response of a watch."""
-    document = await _read(store, request.device)
-    changes = document.changes(request.section or "desired", request.since)
+async def missed(
+    store: Store, request: pb.DevicesWatchRequest, *, for_device: bool = True
+) -> pb.DevicesWatchResponse:
+    """One response of a watch. for_device: the caller may be the device, or its gateway."""
+    section = request.section or "desired"
+    document = await (_fetch if for_device and section == "desired" else _read)(store, request.device)
+    changes = document.changes(section, request.since)
     return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
 
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
-    document = await _read(store, request.device)
+    document = await (_fetch if request.fetch else _read)(store, request.device)
     return pb.DevicesGetResponse(
         document=document.message(with_fields=True) if document.key_revision else None
     )

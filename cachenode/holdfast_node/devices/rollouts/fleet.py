@@ -1,0 +1,164 @@
+"""The devices of one rollout: reads them in pages, says where each stands, and writes those of a step."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import Any, Final
+
+from holdfast._shared.documents import marks, methods, patches
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.methods import Store
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.rollouts import Action, Outcome
+from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node.devices.rollouts.change import Change, Draft, Verdict, live_paths, mark_id
+from holdfast_node.devices.rollouts.records import Record, Records
+
+SCAN_KEYS: Final = 100
+"""Other work runs between two scans."""
+INDEX_BYTES: Final = 4
+
+
+async def documents(
+    store: Store, plan: pb.RolloutPlan, start: bytes = b""
+) -> AsyncIterator[tuple[bytes, Document | None]]:
+    """All that the plan can select, with ascending places. None: the key is missing or of another kind."""
+    if plan.devices:
+        for first in range(int.from_bytes(start), len(plan.devices), SCAN_KEYS):
+            names = plan.devices[first : first + SCAN_KEYS]
+            for index, found in enumerate(await _all(_listed(store, name) for name in names), first):
+                yield index.to_bytes(INDEX_BYTES), found
+        return
+    while True:
+        scan: Any = {"range": {"prefix": plan.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
+        page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+        for item in page.items:
+            document = None
+            with suppress(RefusedError, UnicodeDecodeError):
+                document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
+            yield store.place_of(item.key), document
+        if not (start := page.next):
+            return
+
+
+async def _listed(store: Store, device: str) -> Document | None:
+    value, revision = await store.read(device.encode())
+    with suppress(RefusedError):
+        return Document(device, value, revision, store.now_ms, store.home) if revision else None
+    return None
+
+
+async def _all(calls: Any) -> list[Any]:
+    """As `asyncio.gather`, but no call outlives it."""
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    for each in results:
+        if isinstance(each, BaseException):
+            raise each
+    return results
+
+
+class Fleet:
+    """For one call. Methods raise HoldfastError."""
+
+    def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
+        """rules: the schema of the namespace."""
+        self.change = Change(record.plan, record.name, record.job["id"], rules)
+        self._store, self._records = store, records
+        self._is_active, self._is_undone = record.is_active, record.state == "undone"
+        self._rivals: dict[int, bool] = {}
+
+    async def verdict(self, document: Document) -> Verdict | None:
+        """None: the rollout has nothing to do with the device."""
+        try:
+            return await self._verdict(document)
+        except InvalidError as problem:
+            return Verdict(Outcome.REFUSED, problem.message)
+        except HoldfastError as problem:
+            if problem.reason is not Reason.WRONG_TYPE:
+                raise
+            return None
+
+    async def _verdict(self, document: Document) -> Verdict | None:
+        change = self.change
+        mark = marks.find(document, change.id)
+        if mark is not None and not mark.withdrawn:
+            if self._is_undone:
+                change.restored(document, mark)  # raises why it was not
+            if self._is_active and change.plan.standing and not change.selects(document):
+                return Verdict(Outcome.LEFT)
+            return change.judge(document, mark)
+        if mark is not None and mark.HasField("given_ms") and not self._is_active:
+            return change.judge(document, mark)
+        if not change.selects(document):
+            return None
+        if self._is_active and not (await self.draft(document)).fields:
+            return Verdict(Outcome.OVERRIDDEN, "it has values of its own")
+        return Verdict(Outcome.WAITING)
+
+    async def draft(self, document: Document) -> Draft:
+        """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
+        for mark in document.record.marks:
+            path = self.change.shared_path(live_paths(mark))
+            if path and mark.id != self.change.id and await self._is_rival(mark):
+                raise overlap_error(mark.name, path, document.device)
+        return self.change.draft(document)
+
+    async def _is_rival(self, mark: marks.Mark) -> bool:
+        if mark.id not in self._rivals:
+            other = await self._records.find(mark.name)
+            self._rivals[mark.id] = bool(other and other.is_active and mark_id(other.job["id"]) == mark.id)
+        return self._rivals[mark.id]
+
+    async def step(self, step: int, action: Action, devices: list[str]) -> pb.RolloutsStepResponse:
+        """A repeat changes nothing, and has the same `given`."""
+        response = pb.RolloutsStepResponse()
+        for document in await _all(self._write(device, step, action) for device in devices):
+            if document is not None and (verdict := await self.verdict(document)):
+                response.counts[verdict.outcome] += 1
+                mark = marks.find(document, self.change.id)
+                response.given += bool(mark and mark.step == step and not (mark.withdrawn or mark.unchanged))
+        return response
+
+    async def _write(self, device: str, step: int, action: Action) -> Document | None:
+        async def edit(document: Document) -> bool:
+            mark = marks.find(document, self.change.id)
+            if not document.key_revision or (mark is not None and mark.step >= step):
+                return False
+            try:
+                return await self._act(document, mark, step, action)
+            except InvalidError:  # its verdict says why
+                return False
+
+        try:
+            document = await methods.edited(self._store, device, edit)
+        except HoldfastError as problem:
+            if problem.reason is not Reason.WRONG_TYPE:
+                raise
+            return None
+        return document if document.key_revision else None
+
+    async def _act(self, document: Document, mark: marks.Mark | None, step: int, action: Action) -> bool:
+        change, has_it = self.change, mark is not None and not mark.withdrawn
+        if action is Action.GIVE:
+            if has_it or not change.selects(document) or not (draft := await self.draft(document)).fields:
+                return False
+            change.give(document, draft, step)
+            return True
+        is_pending = mark is not None and change.judge(document, mark).outcome is Outcome.PENDING
+        if action is Action.WITHDRAW and has_it and not is_pending:
+            return False
+        change.take_back(document, step)
+        return True
+
+
+def overlap_error(other: str, path: patches.Path, device: str) -> HoldfastError:
+    return invalid(
+        "overlap",
+        f"rollout {other} has not ended, and also sets {patches.where(path)} of device {device!r}:"
+        f" wait for it, or run `holdfast rollout abort {other}`",
+    )

@@ -1,0 +1,62 @@
+"""Checks the plan of a rollout, and fills in its defaults."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from holdfast._shared.device_names import DEVICE_BYTES_MAX
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.selection import Selection
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.v1 import rollouts_pb2 as pb
+
+MONTH_MS: Final = 30 * 86_400_000
+_NUMBERS: Final = {  # default, lowest, highest
+    "growth": (5, 1.01, 1000),
+    "rate": (1000, 0.001, 1e6),
+    "soak_ms": (60_000, 0, MONTH_MS),
+    "deadline_ms": (300_000, 1, MONTH_MS),
+    "max_failures_percent": (10, 0, 100),
+}
+
+
+def complete(plan: pb.RolloutPlan) -> None:
+    """Fills in the defaults. Raises INVALID."""
+    for name, (default, lowest, highest) in _NUMBERS.items():
+        if not plan.HasField(name):  # type: ignore[arg-type]
+            setattr(plan, name, default)
+        if not lowest <= (given := getattr(plan, name)) <= highest:
+            raise invalid(name, f"must be from {lowest:.12g} to {highest:.12g}, not {given:.12g}")
+    if plan.WhichOneof("canary") is None:
+        plan.canary_percent = 1
+    if not (plan.canary_devices or 0 < plan.canary_percent <= 100):
+        raise invalid("canary", "must be at least one device, or a share above 0 % and up to 100 %")
+    if any(not 0 < len(name.encode()) <= DEVICE_BYTES_MAX for name in plan.devices):
+        raise invalid("devices", f"each name must have 1 to {DEVICE_BYTES_MAX} bytes")
+    plan.devices[:] = list(dict.fromkeys(plan.devices))
+    Selection(plan.selection)
+    _check_values(plan)
+    chosen = plan.selection
+    if plan.standing and (plan.devices or chosen.where or chosen.differs or chosen.silent_ms):
+        why = "a device could report its way into the group, and get its settings"
+        raise invalid("standing", f"selects only by prefix and labels. With conditions, {why}")
+
+
+def _check_values(plan: pb.RolloutPlan) -> None:
+    patch = patches.patch_of(plan.desired or "{}", "desired")
+    if not patch:
+        raise invalid("desired", "is empty: name a field to set or delete")
+    for path, value in patches.fields(patch).items():
+        if value == {}:
+            raise invalid(
+                patches.where(("desired", *path)), "is an empty object: name its fields, or delete it"
+            )
+        if value is None and plan.standing:
+            raise invalid(patches.where(("desired", *path)), "a standing rollout cannot delete a field")
+    plan.desired = patches.dumps(patch)
+
+
+def canary_size(plan: pb.RolloutPlan, total: int) -> int:
+    """A share is rounded down, so that it is never exceeded by more than the one device that it needs."""
+    return plan.canary_devices or max(1, math.floor(round(total * plan.canary_percent / 100, 6)))

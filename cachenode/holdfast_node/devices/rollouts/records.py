@@ -1,0 +1,200 @@
+"""Rollouts among the jobs of the cluster (docs/design/jobs.md): reads, creates and changes their keys.
+
+Invariant: a rollout is created only if no other one of its namespace was created since `guard` was read.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any, Final
+
+from google.protobuf import json_format
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.methods import Store
+from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.rollouts import ENDS, KIND, Goal
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node.devices.rollouts import plans
+
+GUARD: Final = ".rollouts"
+"""Among the states. No job can have this name."""
+SETTINGS_BYTES_MAX: Final = 256 << 10
+_DAMAGED: Final = (ValueError, TypeError, LookupError, AttributeError, RecursionError, json_format.Error)
+
+
+@dataclass
+class Record:
+    """A stored rollout.
+
+    Attributes:
+        job: its definition, as JSON.
+        revision: of the definition.
+        saved: the state of its job: holdfast_worker/rollout/stages.py.
+    """
+
+    job: dict[str, Any]
+    plan: pb.RolloutPlan
+    revision: int
+    saved: dict[str, Any]
+
+    @property
+    def name(self) -> str:
+        return str(self.job["name"])
+
+    @property
+    def goal(self) -> str:
+        return str(self.job["settings"]["goal"])
+
+    @property
+    def state(self) -> str:
+        """As Rollout.state."""
+        ended = self.saved.get("ended", "")
+        if self.goal == Goal.UNDO:  # which can be repeated
+            is_over = ended == "undone" and self.saved.get("generation") == self.job["generation"]
+            return "undone" if is_over else "undoing"
+        if self.goal == Goal.ABORT or self.saved.get("reason"):
+            return "aborted" if ended == "aborted" else "aborting"
+        return "done" if ended == "done" else "paused" if self.job.get("paused") else ended or "running"
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it may still give its change to a device."""
+        return self.state in {"running", "paused", "standing"}
+
+    def message(self) -> pb.Rollout:
+        settings, saved = self.job["settings"], self.saved
+        found = pb.Rollout(
+            namespace=self.job["namespace"], name=self.name, plan=self.plan, state=self.state,
+            reason=saved.get("reason"), total=settings["total"], stage=saved.get("stage", 1),
+            limit=saved.get("limit", settings["canary"]), counts=saved.get("counts", settings["counts"]),
+            created_ms=self.job["created_ms"],
+        )  # fmt: skip
+        found.plan.ClearField("devices")
+        return found
+
+
+def new_record(request: pb.RolloutsStartRequest, job_id: str, counts: dict[str, int], now_ms: int) -> Record:
+    """Raises INVALID if it is too large."""
+    total = sum(counts.values())
+    settings = {
+        "plan": json_format.MessageToDict(request.plan, preserving_proto_field_name=True),
+        "goal": Goal.RUN.value, "total": total, "counts": counts,
+        "canary": plans.canary_size(request.plan, total),
+    }  # fmt: skip
+    if (size := len(json.dumps(settings))) > SETTINGS_BYTES_MAX:
+        advice = "give the devices a label instead of listing them"
+        raise invalid("plan", f"has {size} bytes as JSON, at most {SETTINGS_BYTES_MAX} are allowed: {advice}")
+    job = {
+        "namespace": request.namespace, "name": request.name, "kind": KIND, "format": 1, "id": job_id,
+        "generation": 1, "paused": False, "created_ms": now_ms, "settings": settings,
+    }  # fmt: skip
+    return Record(job, request.plan, 0, {})
+
+
+def _record(definition: bytes, revision: int, state: bytes) -> Record | None:
+    """None for another kind of job, and for a damaged one: any administrator can write these keys."""
+    try:
+        job = json.loads(definition)
+        if job["kind"] != KIND or not isinstance(job["id"], str) or not job["generation"] > 0:
+            return None
+        plan = json_format.ParseDict(job["settings"]["plan"], pb.RolloutPlan(), ignore_unknown_fields=True)
+        plans.complete(plan)
+        record = Record(job, plan, revision, json.loads(state or b"{}"))
+        record.message()
+    except (*_DAMAGED, HoldfastError):
+        return None
+    return record
+
+
+class Records:
+    """The rollouts of one namespace. Methods raise HoldfastError."""
+
+    def __init__(self, jobs: Store, namespace: str) -> None:
+        self._jobs, self._namespace = jobs, namespace
+
+    def _key(self, part: str, name: str) -> bytes:
+        return f"{part}{self._namespace}/{name}".encode()
+
+    async def _read(self, part: str, name: str) -> tuple[bytes, int]:
+        try:
+            return await self._jobs.read(self._key(part, name))
+        except HoldfastError as problem:
+            if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+                raise
+            return b"", 0
+
+    async def guard(self) -> int:
+        return (await self._read(STATES, GUARD))[1]
+
+    async def is_taken(self, name: str) -> bool:
+        """By any kind of job."""
+        return bool((await self._read(DEFINITIONS, name))[1])
+
+    async def find(self, name: str) -> Record | None:
+        definition, revision = await self._read(DEFINITIONS, name)
+        return _record(definition, revision, (await self._read(STATES, name))[0]) if revision else None
+
+    async def get(self, name: str) -> Record:
+        if (found := await self.find(name)) is None:
+            advice = "`holdfast rollout status` lists them"
+            raise invalid("name", f"namespace {self._namespace} has no rollout {name!r}: {advice}")
+        return found
+
+    async def all(self) -> list[Record]:
+        """Oldest first."""
+        found, prefix, place = [], self._key(DEFINITIONS, ""), b""
+        while True:
+            scan: Any = {"range": {"prefix": prefix}, "keys_only": True, "from": place}
+            try:
+                page = (await self._jobs.ask(cache.Operation(sequence=1, scan=scan))).page
+            except HoldfastError as problem:
+                if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+                    raise
+                return []
+            names = [item.key.removeprefix(prefix).decode(errors="replace") for item in page.items]
+            found += [record for name in names if (record := await self.find(name))]
+            if not (place := page.next):
+                return sorted(found, key=lambda each: each.job["created_ms"])
+
+    async def problem(self, record: Record) -> str:
+        """As Rollout.problem."""
+        if record.state in ENDS or record.state == "paused":
+            return ""
+        if record.job.get("paused"):
+            return f"its job is paused: run `holdfast job resume {self._namespace}/{record.name}`"
+        status, _ = await self._read(STATUSES, record.name)
+        try:
+            latest = json.loads(status or b"{}")
+            if latest.get("generation") == record.job["generation"] and latest.get("problem"):
+                return patches.printable(latest["problem"])
+        except _DAMAGED:
+            pass
+        _, is_held = await self._read(LEASES, record.name)
+        return "" if is_held else "no worker has taken it yet. If none runs, start `holdfast worker`"
+
+    async def create(self, record: Record, guard: int) -> bool:
+        """False: the name is taken, or `guard` has changed."""
+        definition, *others = (self._key(part, record.name) for part in PARTS)
+        guard_key = self._key(STATES, GUARD)
+        compares = [{"key": definition, "revision": 0}, {"key": guard_key, "revision": guard}]
+        steps = [_put(definition, record.job), _put(guard_key, {})]
+        return await self._txn(compares, steps + [{"key": key, "delete": {}} for key in others])
+
+    async def change(self, record: Record, goal: str, *, is_paused: bool) -> bool:
+        """Changes the record, and stores it unless another change came first."""
+        job, key = record.job, self._key(DEFINITIONS, record.name)
+        job["settings"]["goal"], job["paused"], job["generation"] = goal, is_paused, job["generation"] + 1
+        return await self._txn([{"key": key, "revision": record.revision}], [_put(key, job)])
+
+    async def _txn(self, compares: list[Any], steps: list[Any]) -> bool:
+        txn: Any = {"compares": compares, "then": steps}
+        return (await self._jobs.ask(cache.Operation(txn=txn))).txn.succeeded
+
+
+def _put(key: bytes, value: object) -> Any:
+    return {"key": key, "put": {"value": json.dumps(value).encode()}}

@@ -1,0 +1,191 @@
+"""`holdfast rollout start|status|pause|resume|abort|undo`: the verbs. managing.py does their work."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+from holdfast._shared.documents import patches
+from holdfast._shared.rollouts import Outcome
+from holdfast._shared.text_files import TextFileError, read_text
+
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, noun, run, verb
+from holdfast_cli.devices import assignments
+from holdfast_cli.devices.selecting import selection_options
+from holdfast_cli.parameters import SECONDS
+from holdfast_cli.rollouts import managing
+
+EXAMPLES = """
+# How many devices would it change?
+$ holdfast rollout start dim brightness=60 --label site=oslo --dry-run -n fleet
+
+# First 1 % of them. It aborts by itself if they do not report the value
+$ holdfast rollout start dim brightness=60 --label site=oslo -n fleet
+$ holdfast rollout status dim -n fleet
+
+# Give each device its earlier value
+$ holdfast rollout undo dim -n fleet
+"""
+_EXAMPLES = {
+    "start": """
+        # 20 devices first, and each must keep the value for 10 minutes
+        $ holdfast rollout start mtu net/mtu=1400 --all --canary 20 --soak 10m -n fleet
+
+        # The default of a site, also for devices that come later
+        $ holdfast rollout start oslo tz=Europe/Oslo --label site=oslo --standing -n fleet
+    """,
+    "status": "# Which devices have failed, and why\n$ holdfast rollout status dim --devices failed -n fleet",
+    "pause": "# Over the weekend\n$ holdfast rollout pause dim -n fleet",
+    "resume": "# After a pause\n$ holdfast rollout resume dim -n fleet",
+    "abort": "# No further device gets it\n$ holdfast rollout abort dim -n fleet",
+    "undo": "# Back to the earlier values\n$ holdfast rollout undo dim -n fleet",
+}
+_FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
+
+
+def register(root: click.Group) -> None:
+    """Registers the commands."""
+    text = """Changes the settings of many devices in stages.
+
+    A rollout is a job, so a worker must run. `holdfast job delete` removes one, and leaves its values.
+    """
+    group = noun(root, "rollout", text, EXAMPLES)
+    for function in (start, status, pause, resume, abort, undo):
+        verb(group, function.__name__, _EXAMPLES[function.__name__])(function)
+
+
+def _in_namespace(function: Any) -> Any:
+    return cluster_options(namespace_option(function))
+
+
+_wait = click.option("--wait", is_flag=True, help="Return when it has ended. Exit code 1: it was aborted.")
+
+
+@click.argument("name")
+@click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)
+@click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")
+@click.option("--unset", metavar="PATH", multiple=True, help="Delete this setting. May be repeated.")
+@click.option("--all", "is_for_all", is_flag=True, help="Select all devices of the namespace.")
+@selection_options
+@click.option("--device", "devices", metavar="NAME", multiple=True, help="Only this one. May be repeated.")
+@click.option("--devices-from", type=_FILE, help="Only those in this file, one name a line; -: stdin.")
+@click.option("--canary", metavar="SHARE|COUNT", help="The size of the first stage. Default: 1%.")
+@click.option("--growth", type=float, help="The factor from one stage to the next. Default: 5.")
+@click.option("--rate", type=float, help="Devices written per second. Default: 1000.")
+@click.option("--soak", type=SECONDS, help="How long a device must report the values. Default: 1m.")
+@click.option(
+    "--deadline",
+    type=SECONDS,
+    help="A device fails if it does not report them so long after it has fetched them. Default: 5m.",
+)
+@click.option("--max-failures", metavar="SHARE", help="Abort if more devices fail. Default: 10%.")
+@click.option("--heard-again", is_flag=True, help="A device must also be heard after the soak time.")
+@click.option("--standing", is_flag=True, help="Make the values the defaults of the group.")
+@_wait
+@dry_run_option
+@_in_namespace
+def start(
+    options: Options, name: str, words: tuple[str, ...], file: Path | None, unset: tuple[str, ...],
+    is_for_all: bool, selection: dict[str, Any], devices: tuple[str, ...], devices_from: Path | None,
+    canary: str | None, wait: bool, namespace: str, **settings: Any,
+) -> None:  # fmt: skip
+    """Starts a rollout: first a canary, then growing stages.
+
+    It aborts by itself if too many devices fetch the change and do not report it. It is refused if it matches
+    no device, violates the schema for one, or sets a field that another rollout is setting.
+    """
+    if "=" in name or name.startswith("{"):
+        raise click.UsageError(f"{name!r} looks like a setting: give the rollout a name first")
+    names = [*devices, *_names_in(devices_from)]
+    if is_for_all == bool(names or any(selection.values())):
+        raise click.UsageError(
+            "give either --all, or a selection such as --label, --prefix, --where or --device"
+        )
+    size = int(canary) if canary and canary.isascii() and canary.isdecimal() else canary
+    settings |= selection | {"devices": names or None, "canary": size}
+    work = managing.start(options, namespace, name, _patch(words, file, unset), settings, waits=wait)
+    run(work, writes=not settings["dry_run"], continues=f"see `holdfast rollout status -n {namespace}`")
+
+
+def _patch(words: tuple[str, ...], file: Path | None, unset: tuple[str, ...]) -> patches.Json:
+    patch = assignments.patch_of(words, file, "desired") or {}
+    for path in map(assignments.path_of, unset):
+        if any(other[: len(path)] == path[: len(other)] for other in patches.fields(patch)):
+            raise click.UsageError(f"{patches.where(path)} is given twice")
+        patches.put(patch, path, None)
+    if not patch:
+        raise click.UsageError("give PATH=VALUE, --file or --unset")
+    return patch
+
+
+def _names_in(file: Path | None) -> list[str]:
+    if file is None:
+        return []
+    try:
+        text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20)
+    except TextFileError as problem:
+        raise click.UsageError(f"{file}: {problem}") from None
+    if not (names := [line for line in text.replace("\r\n", "\n").split("\n") if line]):
+        raise click.UsageError(f"{file} names no device")
+    return names
+
+
+@click.argument("name", required=False)
+@click.option(
+    "--devices",
+    "outcomes",
+    type=click.Choice([each.value for each in Outcome]),
+    multiple=True,
+    help="List the devices that now have this outcome. May be repeated.",
+)
+@_wait
+@_in_namespace
+def status(options: Options, name: str | None, outcomes: tuple[str, ...], wait: bool, namespace: str) -> None:
+    """Shows a rollout, or lists those of the namespace."""
+    if name is None and (outcomes or wait):
+        raise click.UsageError("--devices and --wait need the name of a rollout")
+    if name is None:
+        run(managing.list_rollouts(options, namespace))
+    else:
+        run(managing.show(options, namespace, name, outcomes, waits=wait))
+
+
+def _change(options: Options, namespace: str, name: str, action: str) -> None:
+    follow = f"see `holdfast rollout status {name} -n {namespace}`"
+    run(managing.change(options, namespace, name, action), writes=True, continues=follow)
+
+
+@click.argument("name")
+@_in_namespace
+def pause(options: Options, name: str, namespace: str) -> None:
+    """Writes no further devices until `resume`. Those that were written still fetch the change."""
+    _change(options, namespace, name, "pause")
+
+
+@click.argument("name")
+@_in_namespace
+def resume(options: Options, name: str, namespace: str) -> None:
+    """Goes on after a pause."""
+    _change(options, namespace, name, "resume")
+
+
+@click.argument("name")
+@_in_namespace
+def abort(options: Options, name: str, namespace: str) -> None:
+    """Ends a rollout, and takes its change back from the devices that have not fetched it.
+
+    The others keep it until `undo`.
+    """
+    _change(options, namespace, name, "abort")
+
+
+@click.argument("name")
+@_in_namespace
+def undo(options: Options, name: str, namespace: str) -> None:
+    """Ends a rollout, and gives each device its earlier values.
+
+    Fields that were set since then stay, and are listed. Exit code 1: the schema refuses some earlier values.
+    """
+    _change(options, namespace, name, "undo")

@@ -1,0 +1,166 @@
+"""The work of `holdfast rollout ...`."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+from holdfast._shared.documents import patches
+from holdfast._shared.retry import may_pass
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.data.client import open_client
+from holdfast_cli.output import count_text, one_line, print_json, print_table
+
+if TYPE_CHECKING:
+    from holdfast.rollouts import Rollout, RolloutDevice, Rollouts
+
+POLL_S: Final = 0.25
+NOTE_S: Final = 5.0
+"""Between two lines of progress."""
+WORKER_S: Final = 10.0
+"""How long a start waits for a worker, before it says that there is none."""
+STUCK_S: Final = 60.0
+"""A command gives up after so long without a working job. The rollout stays."""
+KEPT_ROWS_MAX: Final = 20
+
+
+async def start(
+    options: Options, namespace: str, name: str, patch: patches.Json, settings: dict[str, Any], *, waits: bool
+) -> None:
+    async with open_client(options, namespace) as client:
+        options.note_cluster()
+        found = await client.rollouts.start(name, patch, **settings)
+        if not found.total:
+            note("no device matches yet")
+        if found.state != "planned":
+            found = await (_settled if waits else _taken)(client.rollouts, name)
+    _print(options, found)
+    _check_not_aborted(found, waits=waits)
+
+
+async def list_rollouts(options: Options, namespace: str) -> None:
+    async with open_client(options, namespace) as client:
+        found = await client.rollouts.list()
+    if options.is_json:
+        print_json({"rollouts": list(map(dataclasses.asdict, found))})
+    elif found:
+        rows = ((each.name, each.state, each.stage, each.total, _counts_text(each)) for each in found)
+        print_table(("NAME", "STATE", "STAGE", "DEVICES", "OUTCOMES"), rows)
+    else:
+        note(f"namespace {namespace} has no rollouts")
+    for each in found:
+        if each.problem:
+            note(f"{each.name}: {each.problem}")
+
+
+async def show(options: Options, namespace: str, name: str, outcomes: Sequence[str], *, waits: bool) -> None:
+    async with open_client(options, namespace) as client:
+        found = await (_settled(client.rollouts, name) if waits else client.rollouts.get(name))
+        devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
+    if not outcomes:
+        _print(options, found)
+    elif options.is_json:
+        print_json({"devices": [each._asdict() for each in devices]})
+    elif devices:
+        _print_devices(devices)
+    else:
+        note(f"no device is {' or '.join(outcomes)}")
+    _check_not_aborted(found, waits=waits)
+
+
+async def change(options: Options, namespace: str, name: str, action: str) -> None:
+    """action: pause, resume, abort or undo."""
+    async with open_client(options, namespace) as client:
+        options.note_cluster()
+        found = await getattr(client.rollouts, action)(name)
+        if action != "pause":
+            found = await (_taken if action == "resume" else _settled)(client.rollouts, name)
+        kept = []
+        if found.state == "undone" and (found.counts["overridden"] or found.counts["refused"]):
+            kept = [each async for each in client.rollouts.devices(name, ("overridden", "refused"))]
+    _print(options, found, {"kept": [each._asdict() for each in kept]} if action == "undo" else {})
+    if kept and not options.is_json:
+        click.echo(f"\nnot restored on {count_text(len(kept), 'device')}:")
+        _print_devices(kept[:KEPT_ROWS_MAX])
+        if len(kept) > KEPT_ROWS_MAX:
+            note(
+                f"all: `holdfast rollout status {name} --devices overridden --devices refused -n {namespace}`"
+            )
+    if refused := sum(each.outcome == "refused" for each in kept):
+        advice = "change the schema, and undo it again"
+        raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
+
+
+async def _taken(rollouts: Rollouts, name: str) -> Rollout:
+    """The rollout once a worker runs it, or with the reason why none does."""
+    for _ in range(int(WORKER_S / POLL_S)):
+        if not (found := await rollouts.get(name)).problem:
+            break
+        await asyncio.sleep(POLL_S)
+    return found
+
+
+async def _settled(rollouts: Rollouts, name: str) -> Rollout:
+    """The rollout once it has ended or stands. It outlasts short outages, and notes the progress."""
+    clock = asyncio.get_running_loop().time
+    worked_at, noted_at, noted = clock(), clock(), ""
+    while True:
+        try:
+            if (found := await rollouts.get(name)).is_settled:
+                return found
+            problem, text = found.problem, f"{found.state}, stage {found.stage}: {_counts_text(found)}"
+        except HoldfastError as failure:
+            if not may_pass(failure.reason):
+                raise
+            problem = text = str(failure)
+        if not problem:
+            worked_at = clock()
+        elif clock() > worked_at + STUCK_S:
+            raise CommandError(f"rollout {name} is stored, but makes no progress: {problem}", EXIT_UNKNOWN)
+        if clock() > noted_at + NOTE_S and (problem or text) != noted:
+            noted_at, noted = clock(), problem or text
+            note(noted)
+        await asyncio.sleep(POLL_S)
+
+
+def _check_not_aborted(found: Rollout, *, waits: bool) -> None:
+    if waits and found.state in {"aborted", "undone"}:
+        raise CommandError(
+            f"rollout {found.name} was {found.state}" + (f": {found.reason}" if found.reason else "")
+        )
+
+
+def _counts_text(found: Rollout) -> str:
+    return ", ".join(f"{count} {outcome}" for outcome, count in found.counts.items() if count)
+
+
+def _print(options: Options, found: Rollout, more: dict[str, Any] | None = None) -> None:
+    if options.is_json:
+        print_json(dataclasses.asdict(found) | (more or {}))
+        return
+    is_staged, where = found.state in {"planned", "running", "paused"}, f"{found.name} -n {found.namespace}"
+    lines = {
+        "rollout": found.name,
+        "state": "planned (dry run: nothing was changed)" if found.state == "planned" else found.state,
+        "reason": found.reason,
+        "problem": found.problem,
+        "desired": patches.dumps(found.desired),
+        "devices": f"{found.total}" + (f": {_counts_text(found)}" if any(found.counts.values()) else ""),
+        "stage": is_staged and f"{found.stage}, with up to {count_text(found.limit, 'device')}",
+        "failures": found.counts["failed"] and f"see `holdfast rollout status {where} --devices failed`",
+        "next": found.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
+    }
+    for label, text in lines.items():
+        if text:
+            click.echo(f"{label:<9} {one_line(str(text))}")
+
+
+def _print_devices(devices: Sequence[RolloutDevice]) -> None:
+    print_table(
+        ("DEVICE", "OUTCOME", "DETAIL"), ([patches.printable(cell) for cell in each] for each in devices)
+    )

@@ -1,0 +1,43 @@
+"""The words that nodes, workers and clients share about rollouts. See docs/design/rollouts.md."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+KIND: Final = "rollout"
+ENDS: Final = frozenset(("done", "aborted", "undone"))
+"""The states in which a rollout needs no worker."""
+BATCH_MAX: Final = 250
+"""The devices of a step. Their names are in the job's state."""
+
+
+class Goal(StrEnum):
+    """What the operator wants, in the job's settings."""
+
+    RUN = "run"
+    ABORT = "abort"
+    UNDO = "undo"
+
+
+class Action(StrEnum):
+    """What a step does. WITHDRAW is UNDO for the devices that have not fetched the change."""
+
+    GIVE = "give"
+    WITHDRAW = "withdraw"
+    UNDO = "undo"
+
+
+class Outcome(StrEnum):
+    """Where a device stands. rollouts.proto explains each."""
+
+    WAITING = "waiting"
+    PENDING = "pending"
+    TRYING = "trying"
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    UNCHANGED = "unchanged"
+    OVERRIDDEN = "overridden"
+    REFUSED = "refused"
+    UNDONE = "undone"
+    LEFT = "left"

@@ -1,0 +1,213 @@
+"""`client.rollouts`: checks the types of arguments, and calls holdfast.v1.Rollouts."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import re
+import secrets
+from collections.abc import AsyncIterator, Iterable, Mapping
+from datetime import timedelta
+from typing import Any, Final
+
+from holdfast._session import unary
+from holdfast._session.session import Session
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.selection import selection_of, texts_of
+from holdfast._shared.protocol.argument_types import flag, invalid, real, text
+from holdfast._shared.retry import may_pass
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
+from holdfast.v1 import rollouts_pb2 as pb
+
+START_S: Final = 300.0
+POLL_S: Final = 0.25
+_PERCENT: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?%")
+_Change = pb.RolloutsChangeRequest
+
+Duration = float | timedelta
+
+
+class Rollouts:
+    """Changes the settings of many devices in stages. It needs the right `admin`, and a running worker.
+
+    Errors are those of `Client`. An unknown name raises InvalidError.
+    """
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    async def start(
+        self,
+        name: str,
+        desired: Mapping[str, Any],
+        *,
+        prefix: str = "",
+        labels: Mapping[str, str] | None = None,
+        where: str | Iterable[str] = (),
+        differs: bool = False,
+        silent_for: Duration = 0,
+        devices: Iterable[str] | None = None,
+        canary: int | str | None = None,
+        growth: float | None = None,
+        rate: float | None = None,
+        soak: Duration | None = None,
+        deadline: Duration | None = None,
+        max_failures: str | None = None,
+        heard_again: bool = False,
+        standing: bool = False,
+        dry_run: bool = False,
+        timeout_s: float = START_S,
+    ) -> Rollout:
+        """Examines all selected devices, and stores the rollout. Without a selection, it is for all.
+
+        Raises InvalidError if no device matches, if one would violate the schema, or if another rollout
+        overlaps. Durations are seconds.
+
+        Args:
+            name: with the syntax of a namespace's name.
+            desired: a patch, as for `devices.update`.
+            prefix: as in `devices.list`.
+            labels: the same.
+            where: the same.
+            differs: the same.
+            silent_for: the same.
+            devices: only those with these names.
+            canary: the first stage, as a number of devices or a share. Default: "1%".
+            growth: the factor from one stage to the next. Default: 5.
+            rate: devices written per second. Default: 1000.
+            soak: how long a device must report the values to succeed. Default: 60.
+            deadline: it fails if it does not report them so long after it has fetched them. Default: 300.
+            max_failures: abort if a larger share of the devices fail. Default: "10%".
+            heard_again: a device must also sync or report after the soak time.
+            standing: the values are the defaults of the group, also for devices that join it later.
+            dry_run: only check and count.
+            timeout_s: for examining all devices, at most 600.
+        """
+        plan = pb.RolloutPlan(
+            desired=patches.dumps(patches.checked(desired, "desired")),
+            selection=selection_of(
+                prefix, labels=labels, where=where, differs=differs, silent_for=silent_for
+            ),
+            devices=_names(devices),
+            growth=None if growth is None else real(growth, "growth"),
+            rate=None if rate is None else real(rate, "rate"),
+            soak_ms=_ms(soak, "soak"),
+            deadline_ms=_ms(deadline, "deadline"),
+            max_failures_percent=None if max_failures is None else _percent(max_failures, "max_failures"),
+            heard_again=flag(heard_again, "heard_again"),
+            standing=flag(standing, "standing"),
+            **_canary(canary),
+        )
+        fields = {"plan": plan, "dry_run": flag(dry_run, "dry_run"), "request_id": secrets.token_hex(8)}
+        return rollout_of((await self._call("Start", timeout_s, name=name, **fields)).rollout)
+
+    async def get(self, name: str, *, timeout_s: float | None = None) -> Rollout:
+        """Its state and counts."""
+        return rollout_of((await self._call("Get", timeout_s, name=name)).rollout)
+
+    async def list(self, *, timeout_s: float | None = None) -> builtins.list[Rollout]:
+        """All of the namespace, oldest first."""
+        return [rollout_of(each) for each in (await self._call("List", timeout_s)).rollouts]
+
+    async def pause(self, name: str, *, timeout_s: float | None = None) -> Rollout:
+        """Writes no further devices until `resume`."""
+        return await self._change(name, _Change.ACTION_PAUSE, timeout_s)
+
+    async def resume(self, name: str, *, timeout_s: float | None = None) -> Rollout:
+        """Goes on after `pause`."""
+        return await self._change(name, _Change.ACTION_RESUME, timeout_s)
+
+    async def abort(self, name: str, *, timeout_s: float | None = None) -> Rollout:
+        """Ends it, and takes the change back from devices that have not fetched it. `wait` tells when."""
+        return await self._change(name, _Change.ACTION_ABORT, timeout_s)
+
+    async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
+        """Ends it, and gives each device its earlier values. `wait` tells when.
+
+        Fields that were set since then stay: see `devices(name, ["overridden", "refused"])`.
+        """
+        return await self._change(name, _Change.ACTION_UNDO, timeout_s)
+
+    async def wait(self, name: str, *, timeout_s: float = 3600) -> Rollout:
+        """Returns it once it is done, aborted, undone or standing. Otherwise raises DeadlineError."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + real(timeout_s, "timeout_s")
+        while True:
+            try:
+                if (found := await self.get(name)).is_settled:
+                    return found
+                why = f"it is {found.state}" + (f": {found.problem}" if found.problem else "")
+            except HoldfastError as problem:
+                if not may_pass(problem.reason):
+                    raise
+                why = str(problem)
+            if clock() >= deadline:
+                raise error(Reason.DEADLINE, f"rollout {name} has not ended within {timeout_s:g} s: {why}")
+            await asyncio.sleep(POLL_S)
+
+    async def devices(
+        self, name: str, outcomes: str | Iterable[str], *, timeout_s: float | None = None
+    ) -> AsyncIterator[RolloutDevice]:
+        """The devices that now have an outcome such as "failed". Nodes examine every document."""
+        wanted, place = texts_of(outcomes, "outcomes"), b""
+        while True:
+            page = await self._call("Survey", timeout_s, name=name, outcomes=wanted, page=place)
+            for each in page.devices:
+                yield RolloutDevice(each.device, each.outcome, each.detail)
+            if not (place := page.next):
+                return
+
+    async def _change(self, name: str, action: int, timeout_s: float | None) -> Rollout:
+        return rollout_of((await self._call("Change", timeout_s, name=name, action=action)).rollout)
+
+    async def _call(self, method: str, timeout_s: float | None, **fields: Any) -> Any:
+        client = self._client
+        client._home.check()
+        if not isinstance(client._backend, Session):
+            raise invalid("client", "a fake has no worker, so it has no rollouts: use `holdfast dev`")
+        text(fields.get("name", ""), "name")
+        data = getattr(pb, f"Rollouts{method}Request")(
+            namespace=client.namespace, **fields
+        ).SerializeToString()
+        limit_s = client._timeout(timeout_s)
+        answer = await unary.call(
+            client._backend,
+            f"/holdfast.v1.Rollouts/{method}",
+            data,
+            limit_s,
+            repeated=(lambda _: data) if method in {"Start", "Change"} else None,
+            waits_s=limit_s if method == "Start" else 0,
+        )
+        return getattr(pb, f"Rollouts{method}Response").FromString(answer)
+
+
+def _names(devices: Iterable[str] | None) -> list[str]:
+    names = [] if devices is None else texts_of(devices, "devices")
+    if devices is not None and not names:
+        raise invalid("devices", "is empty, so it matches no device. For all devices, leave it out")
+    return names
+
+
+def _ms(given: Duration | None, field: str) -> int | None:
+    if given is None:
+        return None
+    seconds = given.total_seconds() if isinstance(given, timedelta) else real(given, field)
+    if not 0 <= seconds < 1e10:
+        raise invalid(field, f"must be from 0 seconds to 30 days, not {seconds:g} seconds")
+    return round(1000 * seconds)
+
+
+def _percent(given: object, field: str, other: str = "") -> float:
+    """A bare number is refused: 0.5 could mean half of the devices, or half a percent."""
+    if not isinstance(given, str) or not (found := _PERCENT.fullmatch(given)):
+        raise invalid(field, f'must be a share such as "5%"{other}, not {given!r}')
+    return float(found[1])
+
+
+def _canary(given: int | str | None) -> dict[str, Any]:
+    if given is None:
+        return {}
+    if type(given) is int and 0 < given < 1 << 53:
+        return {"canary_devices": given}
+    return {"canary_percent": _percent(given, "canary", ", or a number of devices")}

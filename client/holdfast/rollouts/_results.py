@@ -1,0 +1,68 @@
+"""What the calls for rollouts return."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from holdfast._shared.rollouts import ENDS, Outcome
+from holdfast.v1 import rollouts_pb2 as pb
+
+
+@dataclass(frozen=True)
+class Rollout:
+    """A rollout, as its worker has last saved it.
+
+    Attributes:
+        state: running, paused, standing, done, aborting, aborted, undoing, undone, or planned (dry run).
+        reason: why it has aborted by itself. None: it has not.
+        problem: why no worker makes progress. None: nothing is wrong.
+        total: the devices that matched at its start.
+        stage: the canary is stage 1.
+        limit: how many devices may have the change in this stage.
+        counts: devices by outcome, such as `counts["failed"]`.
+        desired: the patch. In a list, it is empty if it has more than 1 KiB.
+        plan: its selection and its other settings, with the names of RolloutPlan in rollouts.proto.
+    """
+
+    namespace: str
+    name: str
+    state: str
+    reason: str | None
+    problem: str | None
+    total: int
+    stage: int
+    limit: int
+    counts: dict[str, int]
+    desired: dict[str, Any]
+    plan: dict[str, Any]
+    created_ms: int
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether it is done, aborted, undone or standing."""
+        return self.state in ENDS or self.state == "standing"
+
+
+class RolloutDevice(NamedTuple):
+    """A device and its outcome. detail: why it has failed, was refused or is overridden."""
+
+    device: str
+    outcome: str
+    detail: str
+
+
+def rollout_of(found: pb.Rollout) -> Rollout:
+    plan, chosen = found.plan, found.plan.selection
+    names = ("growth", "rate", "soak_ms", "deadline_ms", "max_failures_percent", "heard_again", "standing")
+    settings = {name: getattr(plan, name) for name in (plan.WhichOneof("canary"), *names) if name}
+    settings["selection"] = {
+        "prefix": chosen.prefix, "labels": dict(chosen.labels), "where": list(chosen.where),
+        "differs": chosen.differs, "silent_ms": chosen.silent_ms,
+    }  # fmt: skip
+    counts = {outcome.value: 0 for outcome in Outcome} | dict(found.counts)
+    return Rollout(
+        found.namespace, found.name, found.state, found.reason or None, found.problem or None, found.total,
+        found.stage, found.limit, counts, json.loads(plan.desired or "{}"), settings, found.created_ms,
+    )  # fmt: skip

@@ -1,0 +1,1 @@
+"""The kind of job `rollout`. See docs/design/rollouts.md."""

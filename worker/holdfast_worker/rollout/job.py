@@ -1,0 +1,205 @@
+"""Leads a rollout: chooses the devices of each step, counts their outcomes, and takes the change back.
+
+Invariants:
+- A step is saved, with its devices, before a node writes one of them.
+- A step that gives the change is either finished or withdrawn before the next one is saved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from google.protobuf import json_format
+from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
+from holdfast.v1.rollouts_pb2 import RolloutPlan
+
+from holdfast_worker import calls
+from holdfast_worker.rollout.stages import Next, State, Tally, decide
+from holdfast_worker.run import Run, StoppedError
+
+CALL_S: Final = 30.0
+BATCH_S: Final = 0.25
+"""A step has the devices that the rate allows in this time."""
+REST_S_MIN, REST_S_MAX = 0.25, 2.0
+REST_FACTOR, STANDING_REST_FACTOR = 2, 9
+"""Between two counts, nodes rest at least so many times as long as the last one took."""
+
+_HAVE_IT: Final = (
+    Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
+)  # fmt: skip
+_WITHDRAW: Final = {Outcome.PENDING: Action.WITHDRAW}
+_UNDO: Final = dict.fromkeys(_HAVE_IT, Action.UNDO)
+_FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
+
+
+class Settings(msgspec.Struct):
+    """As the node has stored them. total, canary and counts: devices at the start."""
+
+    plan: dict[str, Any]
+    goal: Goal
+    total: int
+    canary: int
+    counts: dict[str, int]
+
+
+async def work(run: Run) -> None:
+    await Rollout(run, partial(_call, run)).work()
+
+
+async def _call(run: Run, method: str, **fields: Any) -> Any:
+    where = {"namespace": run.job.namespace, "name": run.job.name}
+    return await calls.call(run.client, f"Rollouts/{method}", timeout_s=CALL_S, **where, **fields)
+
+
+class Rollout:
+    """One call of `work`."""
+
+    def __init__(self, run: Run, call: Callable[..., Awaitable[Any]]) -> None:
+        """call: takes a method of Rollouts, and the fields of its request but namespace and name."""
+        self._run, self._call, self._settings = run, call, run.settings(Settings)
+        first = {"limit": self._settings.canary, "counts": self._settings.counts}
+        try:
+            self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
+            self._state = msgspec.convert(run.state or first, State)
+        except (json_format.Error, msgspec.ValidationError) as problem:
+            raise StoppedError(f"its plan or state is damaged: {problem}. Delete the job") from None
+        self._clock = asyncio.get_running_loop().time
+        self._give_at = self._count_at = 0.0
+        self._batch_size = max(1, min(BATCH_MAX, int(self._plan.rate * BATCH_S)))
+
+    async def work(self) -> None:
+        state, goal = self._state, self._settings.goal
+        is_running = goal is Goal.RUN and not state.reason
+        if state.batch and state.action == Action.GIVE and not is_running:
+            await self._step(Action.WITHDRAW, state.batch)  # a frozen worker or node may still have that step
+        elif state.batch:
+            await self._finish_step()
+        if is_running and not state.ended:
+            await self._spread()
+        while is_running and state.ended == "standing" and not state.reason:
+            await self._stand()
+        if goal is Goal.UNDO:
+            await self._end("undone", _UNDO)
+        elif goal is Goal.ABORT or state.reason:
+            await self._end("aborted", _WITHDRAW)
+
+    async def _spread(self) -> None:
+        """Runs the stages, until the last one has passed or too many devices have failed."""
+        state = self._state
+        while not state.ended and not state.reason:
+            if (state.given or not state.room) and self._clock() >= self._count_at:
+                await self._judge()
+            elif state.room and self._clock() >= self._give_at:
+                await self._give()
+            else:
+                due = [self._give_at] * bool(state.room) + [self._count_at] * bool(
+                    state.given or not state.room
+                )
+                await asyncio.sleep(min(due) - self._clock())
+
+    async def _give(self) -> None:
+        state = self._state
+        size = min(state.room, self._batch_size)
+        page = await self._call("Survey", outcomes=[Outcome.WAITING], limit=size, page=state.page)
+        state.turn_page(page.next)
+        if page.devices:
+            state.since_ms = 0
+            await self._step(Action.GIVE, [each.device for each in page.devices])
+
+    async def _judge(self) -> None:
+        state = self._state
+        tally = await self._count(REST_FACTOR)
+        decision = decide(state, self._plan, self._settings.canary, tally)
+        if decision is Next.FINISH:
+            state.ended = "standing" if self._plan.standing else "done"
+        elif decision is Next.REPLACE:
+            tally = await self._count(REST_FACTOR, _WITHDRAW)
+            state.given = tally.fetched + tally.counts[Outcome.PENDING]
+            state.begin_stage(tally)
+        await self._save()
+
+    async def _stand(self) -> None:
+        await asyncio.sleep(self._count_at - self._clock())
+        tally = await self._count(STANDING_REST_FACTOR, _FOLLOW_GROUP)
+        decide(self._state, self._plan, self._settings.canary, tally)
+        await self._save()
+
+    async def _end(self, ended: str, actions: Mapping[Outcome, Action]) -> None:
+        state = self._state
+        state.has_tried_all = True  # so that no device is missed if a restore has set the state back
+        await self._count(0, actions)
+        if ended == "undone":
+            state.counts = _with_refusals(state.counts)
+        state.ended, state.generation = ended, self._run.job.generation
+        await self._save()
+
+    async def _count(self, rest_factor: int, actions: Mapping[Outcome, Action] | None = None) -> Tally:
+        """Surveys the devices that may have the change. Those with an outcome in `actions` get a step."""
+        state, plan, actions = self._state, self._plan, actions or {}
+        until = b"" if state.has_tried_all else state.reach
+        counts, times_ms, place, busy_s = Counter[str](), [], b"", 0.0
+        limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
+        while not times_ms or place:
+            began = self._clock()
+            page = await self._call("Survey", outcomes=list(actions), limit=limit, page=place, until=until)
+            busy_s += self._clock() - began
+            counts.update(page.counts)
+            counts.subtract(each.outcome for each in page.devices)
+            for action in dict.fromkeys(actions.values()):
+                if names := [each.device for each in page.devices if actions[each.outcome] is action]:
+                    counts.update(await self._step(action, names))
+            place = page.next
+            times_ms.append(page.now_ms)
+            self._report()
+        if until:
+            counts[Outcome.WAITING] += max(0, self._settings.total - counts.total())
+        state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
+        rest_s = min(REST_S_MAX, max(REST_S_MIN, min(plan.soak_ms, plan.deadline_ms) / 10_000))
+        self._count_at = self._clock() + max(rest_s, rest_factor * busy_s)
+        return Tally(counts, times_ms[0], times_ms[-1])
+
+    async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:
+        """Returns their outcomes afterwards."""
+        state = self._state
+        if action is Action.GIVE:
+            await asyncio.sleep(self._give_at - self._clock())
+            self._give_at = self._clock() + len(devices) / self._plan.rate
+        state.step, state.action, state.batch = state.step + 1, action.value, devices
+        await self._save()
+        return await self._finish_step()
+
+    async def _finish_step(self) -> Mapping[str, int]:
+        state = self._state
+        done = await self._call("Step", id=self._run.job.id, step=state.step)
+        if state.action == Action.GIVE:
+            state.given += done.given
+            counts = Counter(state.counts) + Counter({Outcome.PENDING.value: done.given})
+            state.counts = dict(counts - Counter({Outcome.WAITING.value: done.given}))
+        self._run.count(len(state.batch))
+        state.batch = []
+        self._report()
+        return dict(done.counts)
+
+    async def _save(self) -> None:
+        if (saved := msgspec.to_builtins(self._state)) != self._run.state:
+            await self._run.save(saved)
+
+    def _report(self) -> None:
+        state, settings = self._state, self._settings
+        is_running = settings.goal is Goal.RUN and not state.reason
+        doing = (state.ended or f"stage {state.stage}") if is_running else "taking the change back"
+        self._run.report(doing=doing, done=state.counts.get(Outcome.SUCCEEDED, 0), total=settings.total)
+
+
+def _with_refusals(counts: dict[str, int]) -> dict[str, int]:
+    """After an undo, a device that still has the change is one whose earlier values were refused."""
+    result = Counter[str]()
+    for outcome, count in counts.items():
+        has_it = outcome in _HAVE_IT and outcome != Outcome.OVERRIDDEN
+        result[Outcome.REFUSED.value if has_it else outcome] += count
+    return dict(result)
