@@ -1,0 +1,144 @@
+"""Rollouts through the command line, the SDK and stubs, on a node with rights and a worker process.
+
+tests/property/test_rollouts.py has their rules.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import grpc
+import holdfast
+import pytest
+from holdfast.testing import FakeClient
+from holdfast.v1 import rollouts_pb2
+from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
+
+from tests import counted_time
+from tests.integration.process_cluster import eventually
+from tests.integration.secured_cluster import secured
+
+NAMES = [f"lamp-{number}" for number in range(8)]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with secured(tmp_path_factory.mktemp("rollouts"), nodes=1) as started:
+        started.run("namespace create fleet --hashed --noevict --shards 2")
+        started.owner = started.user("owner", "admin -n fleet")
+        yield started
+
+
+@pytest.fixture(scope="module")
+def client(cluster):
+    with cluster.connect(cluster.owner, namespace="fleet") as found:
+        for number, name in enumerate(NAMES):
+            found.devices.update(name, {"level": number})
+        yield found
+
+
+@contextmanager
+def worker(cluster):
+    words = ["worker", "--endpoints", cluster.endpoints, "--tls-ca", cluster.tls.ca]
+    words += ["--tls-cert", cluster.tls.cert, "--tls-key", cluster.tls.key]
+    environment = {**os.environ, "HOLDFAST_TOKEN": cluster.owner}
+    with subprocess.Popen([sys.executable, "-m", "holdfast.cli", *words], env=environment) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def having(client, name, outcome):
+    return [each.device for each in client.rollouts.devices(name, outcome)]
+
+
+def test_stubs_start_a_rollout_with_the_right_admin(cluster, client):
+    """The first one creates the namespace of jobs. A repeat finds it. The audit log has no values."""
+    writer = cluster.user("writer", "read write -n fleet")
+    plan = {"desired": '{"psk": "hunter2"}', "devices": NAMES[:2]}
+    request = rollouts_pb2.RolloutsStartRequest(namespace="fleet", name="psk", plan=plan, request_id="once")
+    assert client.rollouts.list() == []
+
+    with cluster.nodes[1].channel(cluster.tls) as channel:
+        stub = RolloutsStub(channel)
+        for method in rollouts_pb2.DESCRIPTOR.services_by_name["Rollouts"].methods:
+            asked = getattr(rollouts_pb2, method.input_type.name)(namespace="fleet")
+            with pytest.raises(grpc.RpcError) as refused:
+                getattr(stub, method.name)(
+                    asked, metadata=[("authorization", f"Bearer {writer}")], timeout=30
+                )
+            assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
+        for _ in range(2):
+            found = stub.Start(request, metadata=[("authorization", f"Bearer {cluster.owner}")], timeout=30)
+
+    assert (found.rollout.state, found.rollout.total, found.rollout.limit) == ("running", 2, 1)
+    assert "holdfast worker" in client.rollouts.get("psk").problem
+    assert cluster.run("rollout pause psk -n fleet")["state"] == "paused"
+    assert [each["name"] for each in cluster.run("rollout status -n fleet")["rollouts"]] == ["psk"]
+    eventually(lambda: "Rollouts/Start" in json.dumps(cluster.audit()), "the audit record")
+    assert "hunter2" not in json.dumps(cluster.audit())
+
+
+def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, client):
+    """A watch fetches, unless its user may only read."""
+    reader = cluster.user("reader", "read -n fleet")
+    line = "rollout start bad level=-1 --all --deadline 1s -n fleet"
+    planned = cluster.run(f"{line} --canary 3 --dry-run")
+    assert (planned["state"], planned["total"], planned["limit"]) == ("planned", 8, 3)
+
+    with worker(cluster), cluster.connect(reader, namespace="fleet") as observer:
+        cluster.run(f"{line} --canary 100% --max-failures 15%")
+        eventually(lambda: len(having(client, "bad", "pending")) == 8, "all have the value")
+        for name, watcher in zip(NAMES, (client, client, observer), strict=False):
+            with watcher.devices.watch(name) as changes:
+                assert changes.next(30).patch == {"level": -1}
+        assert "aborted: " in json.dumps(cluster.run("rollout status bad --wait -n fleet", 1))
+        assert sorted(having(client, "bad", "failed")) == NAMES[:2]
+        client.devices.update(NAMES[0], {"level": -1})
+
+        kept = cluster.run("rollout undo bad -n fleet")["kept"]
+
+        assert kept == [{"device": NAMES[0], "outcome": "overridden", "detail": "set by hand: level"}]
+        assert [client.devices.get(name).desired["level"] for name in NAMES] == [-1, *range(1, 8)]
+        client.rollouts.start("good", {"mode": "eco"}, prefix="lamp-", canary="25%", soak=0)
+
+        def report():
+            for name in NAMES:
+                client.devices.sync(name, reported=client.devices.sync(name).patch)
+            return client.rollouts.get("good").is_settled
+
+        eventually(report, "it is done")
+        assert (client.rollouts.wait("good").state, len(having(client, "good", "waiting"))) == ("done", 0)
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "text"),
+    [
+        ("it a=1", 2, "give either --all"),
+        ("it a=1 --prefix ''", 2, "give either --all"),
+        ("a=1 --all", 2, "give the rollout a name"),
+        ("it a=1 --unset a/b --all", 2, "given twice"),
+        ("it a=1 --label site=mars", 3, "matches no device"),
+        ("it a=1 --all --canary 0.5", 3, "a share such as"),
+        ("It a=1 --all", 3, "not a valid name"),
+    ],
+)
+@pytest.mark.usefixtures("client")
+def test_the_command_line_names_what_is_wrong(cluster, words, status, text):
+    """No rollout is for all devices by accident."""
+    assert text in json.dumps(cluster.run(f"rollout start {words} -n fleet", status))
+
+
+def test_the_sdk_names_what_is_wrong(client):
+    """An empty list does not mean all devices. A fake has no rollouts."""
+    with pytest.raises(holdfast.InvalidError, match="matches no device"):
+        client.rollouts.start("it", {"a": 1}, devices=[])
+    with pytest.raises(holdfast.InvalidError, match="has no rollout 'absent'"):
+        client.rollouts.undo("absent")
+    with pytest.raises(holdfast.InvalidError, match="a fake has no worker"):
+        counted_time.run(FakeClient().rollouts.list())

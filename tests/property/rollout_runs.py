@@ -1,0 +1,248 @@
+"""The job of a rollout and the methods of nodes, over keys in memory and with a simulated clock.
+
+    python -m tests.property.rollout_runs [FIRST END]
+
+In a run, workers are killed, and writes that nodes have computed arrive much later, as from a frozen node.
+Every write of a document is observed, so the checks know all values that a device has ever had.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import sys
+from collections import Counter, defaultdict
+from contextlib import suppress
+
+import msgspec
+from holdfast._fake_store import FakeStore
+from holdfast._shared.documents import methods, patches
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.home import Home
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError
+from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
+from holdfast_node.devices.rollouts.methods import Methods
+from holdfast_node.devices.rollouts.records import Records
+from holdfast_worker.records import Job
+from holdfast_worker.rollout.job import Rollout
+from holdfast_worker.run import Run
+
+from tests import counted_time
+
+SEEDS = 3
+SOAK_S, DEADLINE_S = 5, 20
+
+
+class Keys:
+    """`methods.Store`. written: gets the key and value of each write of a document."""
+
+    has_queues, searches_at_shards = True, False
+    elapsed_ms = age_ms = 0
+    home = Home(0)
+
+    def __init__(self, written=None, store=None, delay=None):
+        self.written, self.store, self.delay = written, store or FakeStore(), delay
+
+    @property
+    def now_ms(self):
+        return 1_000_000 + int(1000 * asyncio.get_running_loop().time())
+
+    async def read(self, key):
+        found = await self.ask(cache_pb2.Operation(sequence=1, key=key, get={}))
+        return found.value, found.revision
+
+    async def ask(self, operation):
+        is_swap = operation.HasField("compare_and_set")
+        await asyncio.sleep(self.delay() if self.delay and is_swap else 0)
+        result = self.store.apply(operation, self.now_ms)
+        if result.HasField("error"):
+            raise wire.failure(result.error, result.revision)
+        if is_swap:
+            self.written(operation.key.decode(), operation.compare_and_set.value)
+        return result
+
+    async def schema(self):
+        return (await methods.get_schema(self)).schema
+
+    def place_of(self, key):
+        return key
+
+
+class World:
+    """A namespace of devices, with its jobs.
+
+    Attributes:
+        history: by device, each desired section that it has had.
+        delay: gives the seconds until a write of a step arrives.
+    """
+
+    def __init__(self):
+        self.keys, self.jobs = Keys(self._written), Keys()
+        self.history = defaultdict(list)
+        self.delay = lambda: 0
+
+    def _written(self, device, value):
+        desired = Document(device, value, 2**40, 0).values("desired")
+        if self.history[device][-1:] != [desired]:
+            self.history[device].append(desired)
+
+    def desired(self):
+        return {device: values[-1] for device, values in self.history.items()}
+
+    def ever(self, **values):
+        """The devices that have had these values."""
+        return {name for name, had in self.history.items() if any(values.items() <= it.items() for it in had)}
+
+    async def update(self, device, replace=False, **sections):
+        texts = {name: json.dumps(patch) for name, patch in sections.items()}
+        request = devices_pb2.DevicesUpdateRequest(device=device, replace=replace, **texts)
+        return await methods.update(self.keys, request)
+
+    async def sync(self, device, reported=None):
+        """Returns all its settings."""
+        text = "" if reported is None else json.dumps(reported)
+        answer = await methods.sync(self.keys, devices_pb2.DevicesSyncRequest(device=device, reported=text))
+        return json.loads(answer.patch)
+
+    async def live(self, device, react=lambda settings: settings, every_s=2.0):
+        """A device that is online. react: gives its report; None: it falls silent."""
+        while (report := react(await self.sync(device))) is not None:
+            await self.sync(device, report)
+            await asyncio.sleep(every_s)
+
+    async def call(self, method, name, **fields):
+        async def prepare():
+            pass
+
+        keys = Keys(self._written, self.keys.store, self.delay)
+        request = getattr(rollouts_pb2, f"Rollouts{method}Request")(namespace="fleet", name=name, **fields)
+        return await getattr(Methods(keys, Records(self.jobs, "fleet"), prepare), method.lower())(request)
+
+    async def start(self, name, desired, dry_run=False, **plan):
+        plan = {"soak_ms": 1000 * SOAK_S, "deadline_ms": 1000 * DEADLINE_S, **plan}
+        plan["desired"] = patches.dumps(desired)
+        return (await self.call("Start", name, plan=plan, dry_run=dry_run)).rollout
+
+    async def get(self, name):
+        return (await self.call("Get", name)).rollout
+
+    async def change(self, name, action):
+        return (await self.call("Change", name, action=f"ACTION_{action.upper()}")).rollout
+
+    async def outcomes(self, name, *wanted):
+        page = await self.call("Survey", name, outcomes=wanted)
+        return {each.device: each.detail for each in page.devices}
+
+    async def work(self, name, for_s=3600.0):
+        """Runs a worker, and kills it after this time. What nodes do for it goes on. Returns the rollout."""
+        state_key = f"v1/state/fleet/{name}".encode()
+
+        async def save(state):
+            await self.jobs.ask(cache_pb2.Operation(key=state_key, put={"value": json.dumps(state).encode()}))
+            await asyncio.sleep(0.01)
+
+        async def call(method, **fields):
+            task = asyncio.ensure_future(self.call(method, name, **fields))
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
+            answer = await asyncio.shield(task)
+            await asyncio.sleep(0.01)
+            return answer
+
+        job = msgspec.json.decode((await self.jobs.read(f"v1/jobs/fleet/{name}".encode()))[0], type=Job)
+        state = json.loads((await self.jobs.read(state_key))[0] or "{}")
+        with suppress(TimeoutError):
+            await asyncio.wait_for(Rollout(Run(job, None, None, state, save), call).work(), for_s)
+        return await self.get(name)
+
+
+class Trial:
+    """One run. Each device has a value of its own, and a tenth of them are offline."""
+
+    def __init__(self, seed):
+        self.random, self.world, self.counts = random.Random(seed), World(), Counter()
+        self.names = [f"lamp-{number:02}" for number in range(40)]
+        self.offline = set(self.random.sample(self.names, 4))
+        self.world.delay = self._delay
+
+    def _delay(self):
+        is_late = self.random.random() < 0.1
+        self.counts["late writes"] += is_late
+        return self.random.uniform(1, 60) if is_late else 0.01
+
+    async def _begin(self, react):
+        for number, name in enumerate(self.names):
+            await self.world.update(name, desired={"level": number} if number % 7 else {"other": 1})
+        online = [name for name in self.names if name not in self.offline]
+        self.devices = [asyncio.create_task(self.world.live(name, react, 15)) for name in online]
+        self.before = self.world.desired()
+
+    async def _until(self, *states):
+        for _ in range(2000):
+            with suppress(HoldfastError):
+                self.counts["kills"] += 1
+                if (found := await self.world.work("it", 10 ** self.random.uniform(-2, 1))).state in states:
+                    return found
+        raise AssertionError(f"it never gets to {states}")
+
+    async def _undo(self):
+        await self.world.change("it", "undo")
+        await self._until("undone")
+        await asyncio.sleep(200)
+        assert self.world.desired() == self.before, "a device lacks its earlier value after the undo"
+
+    async def bad(self):
+        """Devices fall silent when they get the value."""
+        await self._begin(lambda settings: None if settings.get("level") == "bad" else settings)
+        await self.world.start("it", {"level": "bad"}, canary_percent=20, rate=12)
+        found = await self._until("aborted", "done")
+        await asyncio.sleep(200)
+        assert len(self.world.ever(level="bad")) <= 8, "more devices than the canary had a bad value"
+        assert found.state == "aborted", "a bad value was not aborted"
+        assert all(self.world.desired()[name] == self.before[name] for name in self.offline), (
+            "an offline device would get the value after the abort"
+        )
+        await self._undo()
+
+    async def good(self):
+        await self._begin(lambda settings: settings)
+        await self.world.start("it", {"level": "good"}, canary_percent=20, rate=40)
+        found = await self._until("aborted", "done")
+        await asyncio.sleep(200)
+        assert found.state == "done", "a good value was aborted"
+        assert found.counts["pending"] >= 4, "an offline device counts as a success"
+        for name, had in self.world.history.items():
+            assert had[1:] == [self.before[name] | {"level": "good"}], "a device did not get the value once"
+        await self._undo()
+
+    async def interrupted(self):
+        """An operator undoes it while writes are on their way."""
+        await self._begin(lambda settings: settings)
+        await self.world.start("it", {"level": "new"}, canary_percent=100)
+        await self.world.work("it", 0.5)
+        self.world.delay = lambda: 0
+        await self.world.change("it", "undo")
+        await self.world.work("it")
+        written = self.world.ever(level="new")
+        await asyncio.sleep(200)
+        assert self.world.ever(level="new") == written, "a late write has changed a device after the undo"
+        await self._undo()
+
+
+def run(seed):
+    """Counts what has happened. Raises AssertionError."""
+    counts = Counter()
+    for story in (Trial.interrupted, Trial.bad, Trial.good):
+        try:
+            counted_time.run(story(trial := Trial(seed)))
+        except AssertionError as problem:
+            problem.add_note(f"repeat with: python -m tests.property.rollout_runs {seed} {seed + 1}")
+            raise
+        counts += trial.counts
+    return counts
+
+
+if __name__ == "__main__":
+    seeds = range(*map(int, sys.argv[1:] or [SEEDS]))
+    sys.stdout.write(f"{dict(sum(map(run, seeds), Counter()))}\n")
