@@ -305,7 +305,7 @@ async def test_a_node_refuses_the_step_of_a_frozen_worker(world):
 
 @in_world
 async def test_a_standing_rollout_gives_defaults_to_its_group(world):
-    """Also to later members, but not for fields set by hand. A device that moves gets those of its new group."""
+    """Also to later members, but not for fields set by hand. One that moves gets those of its new group."""
     await world.update("own", desired={"tz": "own"}, labels={"site": "oslo"})
     await world.start("oslo", {"tz": "oslo", "hz": 50}, **OSLO)
     await world.start("rome", {"tz": "rome"}, **OSLO | {"selection": {"labels": {"site": "rome"}}})

@@ -19,8 +19,8 @@ from holdfast.v1 import rollouts_pb2 as pb
 from holdfast_node.devices.rollouts.change import Change, Draft, Verdict, live_paths, mark_id
 from holdfast_node.devices.rollouts.records import Record, Records
 
-SCAN_KEYS: Final = 100
-"""Other work runs between two scans."""
+SCAN_KEYS, WRITES_AT_ONCE = 100, 64
+"""Other work runs between two scans, and between two groups of writes."""
 INDEX_BYTES: Final = 4
 
 
@@ -116,8 +116,11 @@ class Fleet:
 
     async def step(self, step: int, action: Action, devices: list[str]) -> pb.RolloutsStepResponse:
         """A repeat changes nothing, and has the same `given`."""
-        response = pb.RolloutsStepResponse()
-        for document in await _all(self._write(device, step, action) for device in devices):
+        response, written = pb.RolloutsStepResponse(), []
+        for first in range(0, len(devices), WRITES_AT_ONCE):
+            part = devices[first : first + WRITES_AT_ONCE]
+            written += await _all(self._write(device, step, action) for device in part)
+        for document in written:
             if document is not None and (verdict := await self.verdict(document)):
                 response.counts[verdict.outcome] += 1
                 mark = marks.find(document, self.change.id)
