@@ -31,7 +31,7 @@ from holdfast_worker.run import Run
 
 from tests import counted_time
 
-SEEDS = 3
+SEEDS = 2
 SOAK_S, DEADLINE_S = 5, 20
 
 

@@ -150,7 +150,8 @@ def _print(options: Options, found: Rollout, more: dict[str, Any] | None = None)
         "reason": found.reason,
         "problem": found.problem,
         "desired": patches.dumps(found.desired),
-        "devices": f"{sum(found.counts.values())}" + (f": {_counts_text(found)}" if any(found.counts.values()) else ""),
+        "devices": f"{sum(found.counts.values())}"
+        + (f": {_counts_text(found)}" if any(found.counts.values()) else ""),
         "stage": is_staged and f"{found.stage}, with up to {count_text(found.limit, 'device')}",
         "failures": found.counts["failed"] and f"see `holdfast rollout status {where} --devices failed`",
         "next": found.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",

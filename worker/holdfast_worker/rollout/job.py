@@ -62,7 +62,11 @@ class Rollout:
     def __init__(self, run: Run, call: Callable[..., Awaitable[Any]]) -> None:
         """call: takes a method of Rollouts, and the fields of its request but namespace and name."""
         self._run, self._call, self._settings = run, call, run.settings(Settings)
-        first = {"limit": self._settings.canary, "counts": self._settings.counts}
+        first = {
+            "limit": self._settings.canary,
+            "counts": self._settings.counts,
+            "total": self._settings.total,
+        }
         try:
             self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
             self._state = msgspec.convert(run.state or first, State)

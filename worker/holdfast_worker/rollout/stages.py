@@ -1,6 +1,6 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
-Invariant: `given` never exceeds `limit`, which grows only after devices have answered.
+Invariant: before the last stage, `given` never exceeds `limit`, which grows only after devices have answered.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import math
 from collections import Counter
 from typing import NamedTuple
 
-from holdfast._shared.rollouts import Outcome
+from holdfast._shared.rollouts import BATCH_MAX, Outcome
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
 
@@ -23,6 +23,7 @@ class State(Struct, kw_only=True):
         batch: empty once the step is finished.
         ended: done, standing, aborted or undone; empty before. generation: of the job at that time.
         reason: why it aborts by itself.
+        total: the devices that matched at the start.
         given: how many devices have got the change, without those in `batch`.
         page: where the search for further devices goes on.
         reach: no device from this page on has the change, unless `has_tried_all`.
@@ -42,6 +43,7 @@ class State(Struct, kw_only=True):
     stage: int = 1
     limit: int
     counts: dict[str, int]
+    total: int
     given: int = 0
     page: bytes = b""
     reach: bytes = b""
@@ -56,8 +58,10 @@ class State(Struct, kw_only=True):
 
     @property
     def room(self) -> int:
-        """For how many more devices this stage has."""
-        return 0 if self.is_spread else max(0, self.limit - self.given)
+        """How many devices the next step may take. The last stage also takes those that are new."""
+        if self.is_spread:
+            return 0
+        return BATCH_MAX if self.limit >= self.total else max(0, self.limit - self.given)
 
     def turn_page(self, following: bytes) -> None:
         """following: empty at the end of a pass."""
