@@ -1,8 +1,9 @@
-"""Measures devices: `python -m bench.fleet return|idle|memory`.
+"""Measures devices: `python -m bench.fleet return|idle|memory|count`.
 
     return    a fleet returns at once; with --tls, each device makes a handshake of its own
     idle      what an idle gRPC connection costs a node
     memory    what a document costs a replica
+    count     a count by value, against counting a listing; with --before, the listing of that commit's nodes
 
 The documents are made by the product's code and written as keys, which is many times faster than Update.
 """
@@ -49,6 +50,7 @@ LABELS = {
     "site": "oslo", "floor": "3", "room": "312", "model": "lamp-2", "vendor": "acme", "owner": "facilities",
     "batch": "2026-11", "ring": "stable", "region": "eu-north", "tier": "standard",
 }  # fmt: skip
+VERSIONS = ("1.1", "1.2.3-rc1", "1.9", "1.10")
 MISSED = {"brightness": 80}
 
 
@@ -103,9 +105,11 @@ async def create_sealed(names: list[str], value: bytes, client: holdfast.Client)
     await asyncio.gather(*(client._write(name, kind, None) for name in names))
 
 
-def filled(client: holdfast.BlockingClient, count: int, value: bytes, home: Home | None = None) -> list[str]:
+def filled(
+    client: holdfast.BlockingClient, count: int, value: bytes, home: Home | None = None, prefix: str = "lamp-"
+) -> list[str]:
     """Gives all devices this document. Returns their names. home: that of its seal."""
-    names = [f"lamp-{n:07}" for n in range(count)]
+    names = [f"{prefix}{n:07}" for n in range(count)]
     for first in range(0, count, BATCH):
         if home:
             client.run(partial(create_sealed, names[first : first + BATCH], value))
@@ -244,6 +248,54 @@ def returning(fleets: list[Fleet], options) -> None:
         print(f"{fleet.name}, most memory, MB: {peaks}")
 
 
+def counting(fleets: list[Fleet], options) -> None:
+    """In pairs, the first changing with each round. Then the latency of another caller during counts."""
+    each = (options.devices or 100_000) // len(VERSIONS)
+    for fleet in fleets:
+        for version in VERSIONS:
+            document = Document("", b"", 0, int(1000 * time.time()))
+            value = patched(
+                document, desired=TEN, reported=TEN | {"firmware": version}, labels=LABELS
+            ).encoded()
+            filled(fleet.client, each, value, prefix=f"lamp-{version}-")
+        fleet.side.come_to_rest(calm_s=1)
+    client = fleets[0].client
+    ways = {
+        "count": lambda: dict(client.devices.count(by="reported/firmware").groups),
+        "listing": lambda: Counter(found.reported["firmware"] for found in fleets[-1].client.devices.list()),
+    }
+    seconds = defaultdict(list)
+    for number in range(options.rounds):
+        for name in [*ways][:: -1 if number % 2 else 1]:
+            began = time.monotonic()
+            assert ways[name]() == dict.fromkeys(VERSIONS, each)
+            seconds[name].append(time.monotonic() - began)
+    print(f"seconds: count {spread.of(seconds['count'])}, listing {spread.of(seconds['listing'])}")
+    print(f"listing / count: {spread.of_ratios(seconds['listing'], seconds['count'])}")
+    for counts in (0, 1, 8):
+        until = time.monotonic() + options.seconds
+
+        def is_over(until: float = until) -> bool:
+            return time.monotonic() > until
+
+        with ThreadPoolExecutor() as pool:
+            loops = [pool.submit(repeat, ways["count"], is_over) for _ in range(counts)]
+            took = sorted(
+                ms for window in times_ms(lambda: client.devices.get("x"), is_over) for ms in window
+            )
+        p50, p99 = (percentiles.at(took, point) for point in (50, 99))
+        done = sum(loop.result() for loop in loops)
+        print(f"devices.get beside {counts} counting callers ({done} counts), ms: p50 {p50}, p99 {p99}")
+
+
+def repeat(call, is_over) -> int:
+    done = 0
+    while not is_over():
+        call()
+        done += 1
+    return done
+
+
 def times_ms(call, is_over) -> list[list[int]]:
     """Of 20 calls a second, by window. They do not wait for each other. A failed one counts as a minute."""
     took, began = defaultdict(list), time.monotonic()
@@ -269,15 +321,16 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("part", choices=("return", "idle", "memory"))
+    parser.add_argument("part", choices=("return", "idle", "memory", "count"))
     parser.add_argument(
         "--devices", type=int, help="default: 100000; with --tls or idle 10000; memory 1000000"
     )
     parser.add_argument("--tls", action="store_true", help="mutual TLS, and a connection for each device")
     parser.add_argument("--main-port", action="store_true", help="without `device_port`")
     parser.add_argument("--before", metavar="COMMIT", help="also measure the nodes of this commit")
+    parser.add_argument("--rounds", type=int, default=1, help="returns to each cluster, or pairs of counts")
+    parser.add_argument("--seconds", type=float, default=5, help="of count: for each figure of latency")
     group = parser.add_argument_group("of return")
-    group.add_argument("--rounds", type=int, default=1, help="returns to each cluster")
     group.add_argument(
         "--fields", type=int, default=20, choices=range(10, 51, 10), help="settings of a device"
     )
@@ -292,7 +345,7 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
 def main() -> None:
     options = options_of()
     exit_on_sigterm()
-    if options.part != "memory":
+    if options.part in ("return", "idle"):
         go_driver.built()
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -302,6 +355,8 @@ def main() -> None:
         fleets = [stack.enter_context(running(name, home / name, sides[name], options)) for name in sides]
         if options.part == "return":
             returning(fleets, options)
+        elif options.part == "count":
+            counting(fleets, options)
         else:
             for fleet in fleets:
                 {"idle": idle, "memory": memory}[options.part](fleet, options)

@@ -209,6 +209,50 @@ def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
     assert json.loads(fleet.result())["wrong"] == 0
 
 
+def test_a_count_and_a_watch_see_each_device_once_while_shards_change(cluster, stubs):
+    """Between two pages, shards are split and merged, and a node is lost. One node has no replica."""
+    command(cluster, "namespace create many --hashed --noevict")
+    names = {f"d{n}" for n in range(1500)}
+    with holdfast.connect_blocking(cluster.endpoints, namespace="many", timeout_s=60) as client:
+        for version in range(3):
+            client.devices.update("model", reported={"v": f"1.{9 + version}"})
+            value = client.get("model").value
+            client.put_many({name: value for name in names if int(name[1:]) % 3 == version})
+        asked = {"namespace": "many", "selection": {"prefix": "d", "where": ['reported/v>"1.9"']}}
+
+        def groups():
+            return [shard["group"] for shard in command(cluster, "shard list -n many")]
+
+        steps = [
+            lambda: command(cluster, f"shard split {groups()[0]} --at-hash 80 --wait"),
+            lambda: command(cluster, "shard merge {} {} --wait".format(*groups())),
+            cluster.nodes[4].kill,
+        ]
+        found, request = [], pb.DevicesFindRequest(**asked, limit=250)
+        with client.devices.watch_fleet("model") as watch:
+            for number, step in enumerate([*steps, cluster.nodes[4].start]):
+                page = stubs[number % 3].Find(request, timeout=100, wait_for_ready=True)
+                found, request.page = found + [each.device for each in page.documents], page.next
+                step()
+                client.devices.sync("model")
+                client.devices.update("model", {"step": number})
+                assert watch.next(60).fields == {"desired/step": number}
+                counts = client.devices.count("d", by="reported/v")
+                assert counts.groups == [("1.10", 500), ("1.11", 500), ("1.9", 500)]
+        cluster.wait_ready()
+        while request.page:
+            page = stubs[0].Find(request, timeout=100)
+            found, request.page = found + [each.device for each in page.documents], page.next
+        assert sorted(found) == sorted(name for name in names if int(name[1:]) % 3)
+        for stub in stubs:
+            assert stub.Count(pb.DevicesCountRequest(**asked), timeout=100, wait_for_ready=True).total == 1000
+        client.devices.delete("model")
+        with client.devices.watch_fleet("model", watch.point) as resumed:
+            assert resumed.next(60).deleted
+        with pytest.raises(holdfast.InvalidError, match="point"):
+            client.devices.watch_fleet("other", watch.point)
+
+
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory):
     with secured(tmp_path_factory.mktemp("guarded")) as started:
@@ -259,6 +303,22 @@ def test_a_token_reaches_no_key_and_its_watch_ends_with_it(guarded):
             guarded.run("user delete solo")
             with pytest.raises(holdfast.UnauthenticatedError):
                 watch.next(30)
+
+
+def test_searches_and_the_fleet_watch_need_the_right_to_read_their_prefix(guarded):
+    """A device has none, not even for its own name."""
+    guarded.run("device set mine-1 a=1 -n fleet")
+    acts = (
+        lambda prefix: client.devices.count(prefix).total,
+        lambda prefix: len([*client.devices.list(prefix, where="desired/a=1")]),
+        lambda prefix: client.devices.watch_fleet(prefix).close() or 1,
+    )
+    for user, right in (("finder", "read --prefix mine-"), ("mine", "device")):
+        with guarded.connect(guarded.user(user, f"{right} -n fleet"), namespace="fleet") as client:
+            for act in acts:
+                assert user == "mine" or act("mine-") == 1
+                with pytest.raises(holdfast.PermissionDeniedError):
+                    act("mine")
 
 
 def program(language, home, address):

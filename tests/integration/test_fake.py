@@ -261,6 +261,8 @@ LIMITS = {
         call("devices.set_schema", SCHEMA),
         *(call("devices.update", "d", {"x": value}) for value in ("1", 1)),
         call("devices.list"),
+        call("devices.list", where="desired/x>0"),
+        call("devices.count", by="desired/x", where="reported/x!=1"),
     ],
     "a device that is created again": [call(f"devices.{name}", "d") for name in ("sync", "delete", "sync")],
     "patterns": PATTERNS,

@@ -9,6 +9,7 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 import grpc
+import holdfast
 import pytest
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import cache_pb2_grpc, devices_pb2, devices_pb2_grpc, placement_pb2
@@ -157,6 +158,23 @@ def test_device_calls_are_forwarded(route: Route) -> None:
     assert [each.device for each in listed] == [LAMP]
     assert refusal(call, "Devices.Update", update, LAMP) is grpc.StatusCode.PERMISSION_DENIED
     assert call("Devices.Delete", devices_pb2.DevicesDeleteRequest(**lamp), ADMIN).deleted
+
+
+def test_no_node_ignores_a_condition(mixed: Any) -> None:
+    """The release refuses the method, so the SDK asks today's node, which examines the documents itself."""
+    cluster, _ = mixed
+    endpoints, tls = cluster.endpoints, cluster.nodes[NEW].tls
+    with holdfast.connect_blocking(endpoints, namespace=LAMPS, tls=tls, timeout_s=WITHIN_S) as client:
+        with client.devices.watch_fleet("found-") as watch:
+            for number in range(2):
+                client.devices.update(f"found-{number}", {"level": number})
+            assert sorted(watch.next(WITHIN_S).desired["level"] for _ in range(2)) == [0, 1]
+        assert [each.name for each in client.devices.list("found-", where="desired/level>0")] == ["found-1"]
+        assert client.devices.count("found-", by="desired/level").groups == [(0, 1), (1, 1)]
+        assert all(client.devices.delete(f"found-{number}") for number in range(2))
+    with cluster.nodes[OLD].channel() as channel:
+        request = devices_pb2.DevicesFindRequest(namespace=LAMPS)
+        assert refusal(caller(channel, {}), "Devices.Find", request, ADMIN) is grpc.StatusCode.UNIMPLEMENTED
 
 
 def test_a_prefix_watch_follows_a_shard_that_only_the_release_has(mixed: Any) -> None:

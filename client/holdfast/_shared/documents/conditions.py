@@ -101,9 +101,11 @@ def _version(text: str) -> tuple[Any, ...] | None:
 
 
 def _is_same(one: Any, other: Any) -> bool:
-    """Of two values that Python holds equal. As for the delta, 1 equals 1.0, but not true."""
-    if type(one) in (list, dict):
-        return not patches.delta({"": [one]}, {"": [other]})
+    """Of two values that Python holds equal. Here 1 equals 1.0, but not true."""
+    if type(one) is dict:
+        return all(_is_same(value, other[name]) for name, value in one.items())
+    if type(one) is list:
+        return all(map(_is_same, one, other))
     return (type(one) is bool) == (type(other) is bool)
 
 
@@ -178,7 +180,7 @@ class Condition:
         if kind in _ORDERS:
             return self._in_order(value)
         if kind == "has":
-            return (any(map(self._equals, value)), CLEAR) if type(value) is list else (False, INCOMPARABLE)
+            return (self._is_in(value), CLEAR) if type(value) is list else (False, INCOMPARABLE)
         if type(value) in (list, dict) and self._value is not None and type(value) not in map(type, wanted):
             return False, INCOMPARABLE
         return self._equals(value) != (kind == "!="), CLEAR
@@ -187,6 +189,10 @@ class Condition:
         if type(value) is str:
             return value in self._texts
         return value in self._values and any(_is_same(each, value) for each in self._values if each == value)
+
+    def _is_in(self, array: list[Any]) -> bool:
+        may_be = self._value in array or any(text in array for text in self._texts)  # ten times as fast
+        return may_be and any(map(self._equals, array))
 
     def _in_order(self, value: Any) -> Verdict:
         holds, is_number = _ORDERS[self._operator], type(self._value) in (int, float)

@@ -12,18 +12,6 @@ from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
 
-def _difference(old: patches.Json, new: patches.Json) -> patches.Json:
-    """The smallest patch that leads from one to the other."""
-    patch: patches.Json = {name: None for name in old if name not in new}
-    for name, value in new.items():
-        if type(value) is type(before := old.get(name)) is dict:
-            if inner := _difference(before, value):
-                patch[name] = inner
-        elif not patches.is_identical(before, value):
-            patch[name] = value
-    return patch
-
-
 def _document(device: str, value: bytes | None, revision: int) -> Document | None:
     try:
         return Document(device, value, revision, 0) if value else None
@@ -41,7 +29,7 @@ def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: i
         found = {}
         for name in SECTIONS:
             if old is None or getattr(old.record, name).json != getattr(new.record, name).json:
-                patch = _difference(old.values(name) if old else {}, new.values(name))
+                patch = patches.difference(old.values(name) if old else {}, new.values(name))
                 found |= {name: patches.dumps(patch)} if patch else {}
     except (HoldfastError, *DAMAGE):
         return None

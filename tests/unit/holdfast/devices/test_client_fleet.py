@@ -1,0 +1,95 @@
+"""Finding, counting and watching a fleet, on the fake."""
+
+import holdfast
+import pytest
+from holdfast.testing import FakeBlockingClient
+
+FIRMWARE = {"a": "1.1", "b": "1.1", "c": "1.10", "d": 1, "e": 1.0, "f": True, "g": ["1.1"], "h": None}
+
+
+@pytest.fixture
+def client():
+    with FakeBlockingClient() as fake:
+        for name, value in FIRMWARE.items():
+            fake.devices.update(name, {"on": True}, reported={"firmware": value}, labels={"site": "oslo"})
+        yield fake
+
+
+def test_a_listing_tells_whom_it_could_not_judge(client, caplog):
+    """Through `on_doubt`, or else in the log. Not those that another condition excludes."""
+    doubts = []
+    found = client.devices.list(where="reported/firmware < 1.2", on_doubt=doubts.append)
+    assert [each.name for each in found] == ["a", "b", "d", "e"]
+    assert [(each.kind, each.count, each.device) for each in doubts] == [
+        ("missing", 1, "h"), ("incomparable", 2, "f"), ("ambiguous", 1, "c"),
+    ]  # fmt: skip
+    assert not [*client.devices.list(where=["reported/firmware<1.2", "delta/on=false"])]
+    assert not caplog.text
+    assert not [*client.devices.list("f", where="reported/firmware<1.2")]
+    assert "1 device left out" in caplog.text
+
+
+def test_each_value_has_one_group(client):
+    """1 is 1.0, but not true. A value that is too long is in the total only."""
+    client.devices.update("i", reported={"firmware": "x" * 300})
+    found = client.devices.count(by="reported/firmware")
+    assert repr(found.groups) == repr([("1.1", 2), (1, 2), (["1.1"], 1), (None, 1), (True, 1)])
+    assert (found.total, found.doubts[0].device) == (9, "i")
+    both = client.devices.count(by=["labels/site", "desired/on"], differs=True)
+    assert both.groups == [(("oslo", True), 8)]
+
+
+def test_too_many_groups_are_refused(client):
+    """A part of them would pass for all."""
+    for number in range(1001):
+        client.devices.update(f"n{number}", {"serial": number})
+    assert len(client.devices.count("n", by="desired/serial", where="desired/serial>0").groups) == 1000
+    with pytest.raises(holdfast.InvalidError, match="more than 1000 different values"):
+        client.devices.count("n", by="desired/serial")
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{"where": None}, {"where": {"a": 1}}, {"where": ["desired/a=1"] * 17}, {"by": ["desired/a"] * 5}],
+)
+def test_bad_arguments_are_refused(client, given):
+    """None of them means all devices."""
+    with pytest.raises(holdfast.InvalidError) as refused:
+        client.devices.count(**given)
+    assert refused.value.field in given
+
+
+def test_the_watch_names_what_has_changed(client):
+    """Contact, the same value and other keys are no changes."""
+    devices = client.devices
+    with devices.watch_fleet() as watch:
+        devices.sync("a", reported={"firmware": "1.1"})
+        client.advance(60_000)
+        devices.sync("a")
+        client.put("plain", "x")
+        devices.set_schema({"type": "object"})
+        devices.update("new", {"net": {"mtu": 1, "dns": 2}})
+        devices.update("new", {"net": {"mtu": 1, "dns": None}}, labels={"a/b": "c"})
+        devices.delete("new")
+        changes = [watch.next(5) for _ in range(3)]
+    assert [(each.device, each.created, each.deleted, each.fields) for each in changes] == [
+        ("new", True, False, {"desired/net/mtu": 1, "desired/net/dns": 2}),
+        ("new", False, False, {"desired/net/dns": None, "labels/a~1b": "c"}),
+        ("new", False, True, {}),
+    ]
+
+
+def test_a_watch_resumes_after_each_single_change(client):
+    """Also in the middle of a response. A point that is too old is an error."""
+    with client.devices.watch_fleet() as watch:
+        first = point = watch.point
+    for name in "abc":
+        client.devices.update(name, {"on": False})
+    for name in "abc":
+        with client.devices.watch_fleet(since=point) as watch:
+            assert watch.next(5).device == name
+        point = watch.point
+    assert len(point) <= len(first) + 1
+    client.compact()
+    with pytest.raises(holdfast.CompactedError):
+        client.devices.watch_fleet(since=first)

@@ -1,0 +1,44 @@
+"""`holdfast device list` and `watch`."""
+
+import json
+
+import pytest
+
+from tests.unit.holdfast_cli.console import Console
+
+
+@pytest.fixture
+def console():
+    found = Console()
+    for name, version in {"a": "1.1", "b": "1.1", "c": "1.10", "d": "\x1b[2J"}.items():
+        found.run("device", "sync", name, json.dumps({"firmware": version}))
+    return found
+
+
+def test_a_listing_shows_the_values_and_what_it_left_out(console):
+    """No stored text steers the terminal."""
+    found = console.run("device", "list", "--where", "reported/firmware<1.2")
+    assert [line.split()[-1] for line in found.stdout.splitlines()] == ["reported/firmware", '"1.1"', '"1.1"']
+    assert "cannot be compared, such as 'd'" in found.stderr
+    assert "\x1b" not in found.stderr
+    assert "such as reported/firmware" in console.run("device", "list", "--where", "firmware<1").stderr
+
+
+def test_counts(console):
+    """The output of --count is as it was."""
+    assert console.json("device", "list", "--count") == {"count": 4}
+    assert console.run("device", "list", "--count", "--limit", "3").stdout == "3\n"
+    assert console.json("device", "list", "--count-by", "reported/firmware", "--limit", "1") == {
+        "count": 4,
+        "groups": [{"values": {"reported/firmware": "1.1"}, "count": 2}],
+    }
+
+
+def test_a_watch_resumes_from_its_file(console, tmp_path):
+    """Each run prints the next change."""
+    (file := tmp_path / "point").write_text('{"fleet_point": "0/"}')
+    words = "device", "watch", "--resume", str(file), "--count", "1"
+    assert console.run(*words).stdout == 'a\tcreated\na\treported/firmware\t"1.1"\n'
+    assert console.json(*words)["device"] == "b"
+    file.write_text("{}")
+    assert "not the position" in console.run(*words).stderr
