@@ -144,7 +144,7 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
     note_pattern(prefix)
     since = None if file is None else _read_point(file)
 
-    async def work(client: Client) -> None:
+    async def follow(client: Client) -> None:
         async with client.devices.watch_fleet(prefix, since) as changes:
             note(f"watching the devices of {namespace} ...")
             async with saving(file, lambda: changes.point, _write_point):
@@ -154,13 +154,16 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
                     if (seen := seen + 1) == count:
                         return
 
-    try:
-        with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
-            ask_cluster(options, namespace, None, work)
-    except HoldfastError as problem:
-        if file is not None and (problem.reason is Reason.COMPACTED or problem.field == "point"):
-            note(f"to watch from now on, delete {file}. `holdfast device list` shows the present documents")
-        raise
+    async def work(client: Client) -> None:
+        try:
+            await follow(client)
+        except HoldfastError as problem:
+            if file is not None and (problem.reason is Reason.COMPACTED or problem.field == "point"):
+                note(f"to watch from now on, delete {file}. `device list` shows the present documents")
+            raise
+
+    with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
+        ask_cluster(options, namespace, None, work)
 
 
 def _read_point(file: Path) -> str | None:

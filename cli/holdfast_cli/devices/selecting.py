@@ -6,9 +6,23 @@ import functools
 from typing import Any
 
 import click
+from holdfast.errors import HoldfastError
 
 from holdfast_cli.devices import assignments
 from holdfast_cli.parameters import LABEL, SECONDS
+
+
+def _checked(_ctx: click.Context, _parameter: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    from holdfast._shared.documents.conditions import Condition  # it loads protobuf
+
+    for text in texts:
+        try:
+            Condition(text)
+        except HoldfastError as problem:
+            advice = "" if {*text} & {*"<>= "} else ". In a shell, put it in single quotes"
+            raise click.BadParameter(problem.message.removeprefix("where: ") + advice) from None
+    return texts
+
 
 _OPTIONS = (
     click.option("--prefix", default="", help="Only names that start with this."),
@@ -19,6 +33,7 @@ _OPTIONS = (
         "--where",
         metavar="CONDITION",
         multiple=True,
+        callback=_checked,
         help="Only where this holds, such as 'reported/firmware<1.2'. May be repeated.",
     ),
     click.option("--differs", is_flag=True, help="Only those that have not reported all desired values."),

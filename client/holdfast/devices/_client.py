@@ -186,7 +186,7 @@ class Devices:
     def watch_fleet(self, prefix: str = "", since: str | None = None) -> FleetWatch:
         """Which fields of which devices change, from now or since its earlier `point`. It outlasts outages.
 
-        A device that is only heard has not changed. Raises CompactedError if the changes since the point are
+        A device that is only heard has not changed. Fails with COMPACTED if the changes since the point are
         no longer kept.
         """
         request = pb.DevicesWatchFleetRequest(prefix=text(prefix, "prefix"), point=nodes_part(_point(since)))

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from holdfast._shared.documents import patches
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.protocol.argument_types import text as checked_text
 from holdfast.errors import HoldfastError
 from holdfast.v1.devices_pb2 import DeviceDoubt
 
@@ -66,7 +67,7 @@ def path_of(text: str, field: str) -> patches.Path:
 def value_at(found: Any, names: patches.Path) -> Any:
     """What these names lead to in a section. None: nothing."""
     for name in names:
-        if type(found) is dict:
+        if isinstance(found, dict):
             found = found.get(name)
         elif type(found) is list and name.isascii() and name.isdigit() and int(name) < len(found):
             found = found[int(name)]
@@ -118,7 +119,7 @@ class Condition:
 
     def __init__(self, text: str) -> None:
         """Raises INVALID for the field `where`."""
-        if (size := len(text.encode())) > BYTES_MAX:
+        if (size := len(checked_text(text, "where").encode())) > BYTES_MAX:
             raise invalid("where", f"a condition has {size} bytes, at most {BYTES_MAX} are allowed")
         self.text = text
         if not (found := _CONDITION.fullmatch(text.strip())):

@@ -33,7 +33,7 @@ def test_each_value_has_one_group(client):
     """1 is 1.0, but not true. A value that is too long is in the total only."""
     client.devices.update("i", reported={"firmware": "x" * 300})
     found = client.devices.count(by="reported/firmware")
-    assert repr(found.groups) == repr([("1.1", 2), (1, 2), (["1.1"], 1), (None, 1), (True, 1)])
+    assert repr(found.groups) == repr([("1.1", 2), (1, 2), ("1.10", 1), (["1.1"], 1), (None, 1), (True, 1)])
     assert (found.total, found.doubts[0].device) == (9, "i")
     both = client.devices.count(by=["labels/site", "desired/on"], differs=True)
     assert both.groups == [(("oslo", True), 8)]
@@ -91,5 +91,5 @@ def test_a_watch_resumes_after_each_single_change(client):
         point = watch.point
     assert len(point) <= len(first) + 1
     client.compact()
-    with pytest.raises(holdfast.CompactedError):
+    with pytest.raises(holdfast.HoldfastError, match="COMPACTED"):
         client.devices.watch_fleet(since=first)

@@ -40,5 +40,7 @@ def test_a_watch_resumes_from_its_file(console, tmp_path):
     words = "device", "watch", "--resume", str(file), "--count", "1"
     assert console.run(*words).stdout == 'a\tcreated\na\treported/firmware\t"1.1"\n'
     assert console.json(*words)["device"] == "b"
+    console.fake.compact()
+    assert f"delete {file}" in console.run(*words).stderr
     file.write_text("{}")
     assert "not the position" in console.run(*words).stderr
