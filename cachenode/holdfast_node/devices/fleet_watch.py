@@ -43,7 +43,7 @@ class FleetCall(Call):
         self._sent_at = -math.inf
 
     async def send(self, response: Any) -> None:
-        changes, size, examined = [], 0, 0
+        changes, size, examined = list[pb.FleetChange](), 0, 0
         for event in response.events:
             if size >= RESPONSE_BYTES:  # with the earlier point, because the rest is still to come
                 await self._call.send(pb.DevicesWatchFleetResponse(changes=changes, point=self._point))

@@ -26,7 +26,7 @@ def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: i
         old, new = _document(device, before, revision), _document(device, after, revision)
         if new is None:
             return None if old is None else pb.FleetChange(device=device, revision=revision, deleted=True)
-        found = {}
+        found: dict[str, str] = {}
         for name in SECTIONS:
             if old is None or getattr(old.record, name).json != getattr(new.record, name).json:
                 patch = patches.difference(old.values(name) if old else {}, new.values(name))
