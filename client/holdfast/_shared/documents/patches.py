@@ -24,6 +24,7 @@ FLOAT32_DIGITS: Final = 7
 Json = dict[str, Any]
 Path = tuple[str, ...]
 
+_SCALARS: Final = frozenset((str, int, float, bool))
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 # JSONEncoder.encode builds this anew for each call, which takes as long as encoding ten fields.
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
@@ -251,7 +252,11 @@ def delta(desired: Json, reported: Json) -> Json:
     """The desired fields that are not reported with the same value."""
     found: Json = {}
     for name, wanted in desired.items():
-        actual = _named(reported, name)
+        actual = reported.get(name)
+        if wanted == actual and type(wanted) is type(actual) and type(wanted) in _SCALARS:
+            continue  # the usual case, without a call
+        if actual is None and not name.isascii():
+            actual = reported.get(_composed(name), reported.get(unicodedata.normalize("NFD", name)))
         if wanted and type(wanted) is dict and (actual is None or type(actual) is dict):
             if inner := delta(wanted, actual or {}):
                 found[name] = inner
@@ -292,13 +297,6 @@ def _is_same(wanted: Any, actual: Any) -> bool:
 
 def _composed(text: str) -> str:
     return unicodedata.normalize("NFC", text)
-
-
-def _named(values: Json, name: str) -> Any:
-    found = values.get(name)
-    if found is None and not name.isascii():
-        return values.get(_composed(name), values.get(unicodedata.normalize("NFD", name)))
-    return found
 
 
 def _is_float32_of(wanted: float, actual: float) -> bool:
