@@ -16,7 +16,11 @@ EDITS = {
     "one-too-many": Edit(SECTION, "(self._revisions, revision)", "(self._revisions, revision - 1)"),
     "last-change-only": Edit(SECTION, "first, self._tree", "len(self._revisions) - 1, self._tree"),
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
-    "blind-write": Edit(METHODS, "compare_and_set=swap", "put={'value': swap['value']}"),
+    "blind-write": Edit(
+        METHODS,
+        "swap.revision, swap.ends_with_revision = document.key_revision,",
+        "swap.revision, swap.ends_with_revision = (await store.read(document.device.encode()))[1],",
+    ),
     "stale-read": Edit(
         "holdfast_node.rpc.device_reads", "Final = pb.Get()", "Final = pb.Get(level='LEVEL_ANY')"
     ),

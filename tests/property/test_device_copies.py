@@ -68,11 +68,11 @@ OTHERS = {
 @pytest.mark.parametrize("changes", range(4))
 def test_old_points_of_a_copy_give_a_full_sync(other, changes):
     """Also if the copy, or one of its changes, gets the revision of the point."""
-    first, points = Place(), []
-    for number in range(3):
-        first.set(a=number)
-        points.append(first.call("Sync").point)
     for gap in range(5):
+        first, points = Place(), []
+        for number in range(3):
+            first.set(a=number)
+            points.append(first.call("Sync").point)
         place = OTHERS[other](first)
         saved = first.get()
         version = first.call("Get").document.version

@@ -16,7 +16,7 @@ from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesWatchFleetResponse
 
-_NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list"}
+_NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", "Import": "update"}
 
 
 class FakeDevices:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import binascii
 import hashlib
+import operator
 import re
 import zlib
 from collections.abc import Collection, Mapping
@@ -33,6 +34,7 @@ SEQUENCE_MS: Final = 600_000
 """After this time a lower sequence counts again, so a device whose clock was set back is not locked out."""
 TRANSIT_MS: Final = 1000
 """Added to `waited_ms`, for the time that a retry spends in transit."""
+_ID: Final = operator.attrgetter("id")
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
 
@@ -61,7 +63,7 @@ class Document:
         must_be_stored: it has changed in a way that raises neither a revision nor the version.
     """
 
-    must_be_stored = False
+    must_be_stored = _is_copy = _has_changed = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
@@ -80,7 +82,6 @@ class Document:
         elif not value.startswith((PLAIN, DEFLATED)) or not record.created_ms:
             raise self._foreign()
         self.version = record.version
-        self._is_copy, self._has_changed = False, False
         if home is not None and not value.endswith(SEAL.pack(SEAL_TAG, home.number, key_revision & LOW_BITS)):
             self._adopt(home)
         self._created_ms = record.created_ms
@@ -184,7 +185,7 @@ class Document:
 
     def revision(self, *names: str) -> int:
         """The highest revision of these sections, as they were read."""
-        return max(map(self._revisions.__getitem__, names))
+        return self._revisions[names[0]] if len(names) == 1 else max(map(self._revisions.__getitem__, names))
 
     def delta(self) -> patches.Json:
         return patches.delta(self.values("desired"), self.values("reported"))
@@ -256,8 +257,10 @@ class Document:
 
     def hear(self) -> bool:
         """Records a contact of the device. Returns whether the contact alone requires a write."""
-        before_ms, self.record.heard_ms = self.heard_ms, self._age_ms
-        return not before_ms or self.now_ms - before_ms >= HEARD_EVERY_MS
+        record = self.record
+        is_due = self._age_ms - record.heard_ms >= HEARD_EVERY_MS or not record.HasField("heard_ms")
+        record.heard_ms = self._age_ms
+        return is_due
 
     def unfetched_marks(self) -> list[DeviceRecord.Mark]:
         """Those of the rollouts that wait for the device to fetch its settings."""
@@ -289,7 +292,10 @@ class Document:
 
     def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:
         """The receipt of an earlier attempt. Raises TOO_LATE if it may be gone."""
-        kept = [each for each in self.record.receipts if each.time_ms >= self._age_ms - RECEIPT_MS]
+        receipts = self.record.receipts[:]
+        if not waited_ms and receipt.id not in map(_ID, receipts):
+            return None
+        kept = [each for each in receipts if each.time_ms >= self._age_ms - RECEIPT_MS]
         latest = next((each for each in reversed(kept) if each.id == receipt.id), None)
         if latest is not None and latest.content == receipt.content:
             return latest

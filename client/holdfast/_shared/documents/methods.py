@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import marks, patches, schema
@@ -23,7 +23,7 @@ from holdfast.errors import DeadlineError, HoldfastError, Reason, RefusedError, 
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
-from holdfast.v1.device_record_pb2 import DeviceSearch
+from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
@@ -122,10 +122,11 @@ async def _fetch(store: Store, device: str) -> Document:
             return document
 
 
-async def _unless_changed(store: Store, document: Document, **kind: Any) -> int:
+async def _unless_changed(store: Store, document: Document, operation: cache.Operation) -> int:
     """The revision of a conditional write; 0 if another write came first."""
+    operation.key = document.device.encode()
     try:
-        return (await store.ask(cache.Operation(key=document.device.encode(), **kind))).revision
+        return (await store.ask(operation)).revision
     except HoldfastError as problem:
         if problem.reason is Reason.CONDITION_FAILED:
             return 0
@@ -162,20 +163,9 @@ def unfinished_upgrade(field: str) -> HoldfastError:
     return invalid(field, "needs feature level 4: `holdfast cluster upgrade` tells how to get there")
 
 
-class _Written(NamedTuple):
-    """What `_write` has done.
-
-    Attributes:
-        document: with the changes.
-        revision: to answer with.
-        value: that the key has now.
-    """
-
-    document: Document
-    revision: int
-    value: bytes
-    is_created: bool = False
-    is_repeat: bool = False
+_Written = tuple[Document, int, bytes, DeviceRecord.Receipt | None]
+"""The document with its changes, the revision to answer with, the value that was stored (empty: none),
+and the receipt of an earlier attempt. A NamedTuple would cost each sync a microsecond."""
 
 
 async def _write(
@@ -203,7 +193,7 @@ async def _write(
             receipt = document.receipt(request.request_id, content)
             earlier = document.earlier(receipt, request.waited_ms and request.waited_ms + store.elapsed_ms)
             if earlier is not None:
-                return _Written(document, earlier.answer - 1, value, earlier.created, is_repeat=True)
+                return document, earlier.answer - 1, b"", earlier
         before = document.revision(*texts)
         is_later = request.sequence and texts.get("reported") and document.take_sequence(request.sequence)
         has_changed = change(document)
@@ -218,7 +208,7 @@ async def _write(
             or (receipt and not request.first_attempt)
         )
         if not must_write and not should_write:
-            return _Written(document, before, value)
+            return document, before, b"", None
         if receipt is not None:
             receipt.answer, receipt.created = 0 if has_changed else before + 1, not revision
             document.record.receipts.append(receipt)
@@ -226,12 +216,11 @@ async def _write(
             document.confirm(since)
         try:
             if stored := await _store(store, document):
-                answer = document.key_revision if has_changed else before
-                return _Written(document, answer, stored, not revision)
+                return document, document.key_revision if has_changed else before, stored, None
         except HoldfastError as problem:
             if must_write or problem.reason not in _FULL:
                 raise
-            return _Written(document, before, value)  # a full cluster still sends devices their settings
+            return document, before, b"", None  # a full cluster still sends devices their settings
 
 
 def _hear(document: Document, request: Any) -> bool:
@@ -242,12 +231,13 @@ def _hear(document: Document, request: Any) -> bool:
 
 
 async def _store(store: Store, document: Document) -> bytes:
-    """Writes the document. Returns the value that its key has now; empty if another write came first."""
-    value = document.encoded()
-    swap = {"revision": document.key_revision, "value": value, "ends_with_revision": document.version > 0}
-    if written := await _unless_changed(store, document, compare_and_set=swap):
+    """Writes the document. Returns the value that was sent; empty if another write came first."""
+    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
+    swap.value = value = document.encoded()
+    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
+    if written := await _unless_changed(store, document, operation):
         document.key_revision = written
-        return ending_with(value, written) if document.version else value
+        return value
     return b""
 
 
@@ -266,6 +256,7 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
         _check_revision(document, [*texts], _condition(request))
         _check_version(document, request)
         response.Clear()
+        response.created = not document.key_revision
         if request.with_documents and document.key_revision:
             response.previous.CopyFrom(document.message(with_fields=True))
         response.changes.CopyFrom(edit.apply(document))
@@ -276,14 +267,15 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
     content = f"{texts} {request.replace} {_condition(request)}"
     if request.resend or request.replace_paths:
         content += f" {request.resend} {request.replace_paths[:]}"
-    document, revision, value, is_created, is_repeat = await _write(store, request, texts, content, change)
-    if is_repeat:
-        response.Clear()
+    document, revision, stored, earlier = await _write(store, request, texts, content, change)
+    if earlier is not None:
+        response = pb.DevicesUpdateResponse(created=earlier.created, repeated=True)
     response.revision, response.version = revision, document.version
-    response.created, response.repeated = is_created, is_repeat
     if request.with_documents:
-        stored = Document(request.device, value, document.key_revision, store.now_ms, store.home)
-        response.current.CopyFrom(stored.message(with_fields=True))
+        if stored:  # its new fields have no revision yet
+            value = ending_with(stored, document.key_revision)
+            document = Document(request.device, value, document.key_revision, store.now_ms, store.home)
+        response.current.CopyFrom(document.message(with_fields=True))
     return response
 
 
@@ -295,7 +287,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
         return report is not None and document.patch("reported", report, replace=request.replace)
 
     content = f"{texts} {request.replace} None" if text and request.request_id else ""
-    document = (await _write(store, request, texts, content, change, since)).document
+    document = (await _write(store, request, texts, content, change, since))[0]
     return pb.DevicesSyncResponse(request_id=request.request_id, **document.changes("desired", since))
 
 
@@ -353,7 +345,7 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
         _check_revision(document, ["desired"], _condition(request))
         _check_version(document, request)
         removal = {"if_revision": document.key_revision, "removes": store.has_queues}  # its row goes too
-        if await _unless_changed(store, document, delete=removal):
+        if await _unless_changed(store, document, cache.Operation(delete=removal)):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     return pb.DevicesDeleteResponse()
 

@@ -25,6 +25,9 @@ Json = dict[str, Any]
 Path = tuple[str, ...]
 
 _SCALARS: Final = frozenset((str, int, float, bool))
+_PLAIN: Final = _SCALARS - {float}
+PLAIN_CHARACTERS_MAX: Final = 300
+"""No integer in such a text has more than INTEGER_BITS_MAX."""
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 # JSONEncoder.encode builds this anew for each call, which takes as long as encoding ten fields.
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
@@ -96,6 +99,13 @@ def parsed(text: str, section: str) -> Json:
         raise invalid(section, f"is not JSON: {str(problem).partition(';')[0]}") from None
     if not isinstance(value, dict):
         raise invalid(section, f'must be a JSON object such as {{"mode": 1}}, not {printable(text[:40])}')
+    if (
+        len(text) <= PLAIN_CHARACTERS_MAX
+        and text.isascii()
+        and "\\u" not in text
+        and _PLAIN.issuperset(map(type, value.values()))
+    ):
+        return value  # the usual report, in which there is nothing to refuse
     document: Json = _copy(value, (section,), itertools.count())
     return document
 
