@@ -40,6 +40,7 @@ from holdfast_cli.devices import command as device
 from holdfast_cli.devices import simulate
 from holdfast_cli.jobs import job, worker
 from holdfast_cli.mirror import command as mirror
+from holdfast_cli.mqtt import command as mqtt
 from holdfast_cli.recovery import command as recover
 from holdfast_cli.rollouts import command as rollout
 from holdfast_cli.server import dev, serve, wal
@@ -79,6 +80,7 @@ COMMANDS: dict[str, tuple[ModuleType, str]] = {
     "job": (job, "Lists, pauses and deletes the jobs of workers."),
     "load": (load, "Writes the keys in a JSON Lines or CSV file."),
     "mirror": (mirror, "Keeps a copy of namespaces of another region."),
+    "mqtt": (mqtt, "Serves devices at an MQTT broker, with AWS's shadow topics."),
     "namespace": (namespace, "Manages namespaces and their policies."),
     "node": (node, "Lists and changes the nodes of the cluster."),
     "op": (op, "Lists, follows and cancels plans (splits, merges, moves)."),

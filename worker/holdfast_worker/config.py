@@ -8,10 +8,10 @@ from __future__ import annotations
 import os
 import re
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote, urlsplit
 
 import msgspec
 from holdfast import HoldfastError, Tls
@@ -20,7 +20,7 @@ from holdfast._shared.network.endpoints import find_credentials, find_token, par
 from holdfast._shared.text_files import read_text
 from holdfast.keys import NAMESPACE
 
-from holdfast_worker.destinations import Cluster, Database, Destination
+from holdfast_worker.destinations import Broker, Cluster, Database, Destination
 from holdfast_worker.records import DEFAULT_DESTINATION
 
 SHORT_SECRET: Final = 8
@@ -30,6 +30,8 @@ _SECRET_FORMS: Final = ("", "_file", "_env")
 _TLS_KEYS: Final = tuple(f"tls_{field}" for field in Tls._fields)
 _DATABASE_KEYS: Final = tuple(name + form for name in ("url", "password") for form in _SECRET_FORMS)
 _CLUSTER_KEYS: Final = ("endpoints", *_TLS_KEYS, *("token" + form for form in _SECRET_FORMS))
+_BROKER_KEYS: Final = ("broker", *_TLS_KEYS[:3], *("password" + form for form in _SECRET_FORMS))
+_BROKER_PORTS: Final = {"mqtt": 1883, "mqtts": 8883}
 
 
 class ConfigError(Exception):
@@ -44,7 +46,7 @@ class Binding(NamedTuple):
 
 
 def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
-    """The name and the settings that a flag's value [NAME=]ADDRESS stands for. key: url or endpoints."""
+    """The name and the settings that a flag's value [NAME=]ADDRESS stands for. key: as in GIVEN_AS."""
     named = _NAMED.fullmatch(given)
     return (named[1], {key: named[2]}) if named else (DEFAULT_DESTINATION, {key: given})
 
@@ -110,23 +112,33 @@ class Config:
             raise ConfigError(
                 'namespaces must be a list of names, such as ["shop"]; leave it out to permit all'
             )
-        known = _CLUSTER_KEYS if "endpoints" in settings else _DATABASE_KEYS
+        read: Callable[[dict[str, str], Path], Destination]
+        if "broker" in settings:
+            known, read = _BROKER_KEYS, self._broker
+        elif "endpoints" in settings:
+            known, read = _CLUSTER_KEYS, self._cluster
+        else:
+            known, read = _DATABASE_KEYS, self._database
+        if str(settings.get("url")).lower().startswith("mqtt"):
+            raise ConfigError("the address of a broker is given as `broker`, or with --broker")
         for key, value in settings.items():
             if key not in known:
                 raise ConfigError(
                     f"unknown setting {key[:80]!r}: a database has {', '.join(_DATABASE_KEYS)}; a cluster has"
-                    f" {', '.join(_CLUSTER_KEYS)}; both may have namespaces"
+                    f" {', '.join(_CLUSTER_KEYS)}; a broker has {', '.join(_BROKER_KEYS)};"
+                    " all may have namespaces"
                 )
             if not isinstance(value, str) or not value:
                 raise ConfigError(f"{key} must be text, and not empty")
-        read = self._cluster if "endpoints" in settings else self._database
         return Binding(read(settings, folder), None if namespaces is None else tuple(namespaces))
 
     def _database(self, settings: dict[str, str], folder: Path) -> Database:
         from sqlalchemy import exc, make_url  # 20 MB, which a worker without databases does not need
 
         if not (text := self._secret(settings, "url", folder)):
-            raise ConfigError("give url, url_file or url_env for a database, or endpoints for a cluster")
+            raise ConfigError(
+                "give url, url_file or url_env for a database, or endpoints for a cluster, or broker"
+            )
         try:
             url = make_url(text.strip())
         except (exc.ArgumentError, ValueError):
@@ -162,6 +174,39 @@ class Config:
         self._remember(token)
         find_token(token, has_tls=find_credentials(tls, endpoints) is not None)
         return Cluster(endpoints, tls, token)
+
+    def _broker(self, settings: dict[str, str], folder: Path) -> Broker:
+        form = ConfigError(
+            "broker must have the form mqtt://[USER@]HOST:PORT, or with TLS mqtts://[USER@]HOST:PORT"
+        )
+        try:
+            url = urlsplit(settings["broker"].strip())
+            port = url.port or _BROKER_PORTS.get(url.scheme, 0)
+        except ValueError:
+            raise form from None
+        if (
+            url.scheme not in _BROKER_PORTS
+            or not url.hostname
+            or url.path.strip("/") + url.query + url.fragment
+        ):
+            raise form
+        user = unquote(url.username or "")
+        password = self._secret(settings, "password", folder) or unquote(url.password or "")
+        self._remember(password)
+        if password and not user:
+            raise ConfigError("it has a password, so its address needs a user: mqtts://USER@HOST:PORT")
+        ca, cert, key = files = [
+            folder / settings[name] if name in settings else None for name in _TLS_KEYS[:3]
+        ]
+        if url.scheme == "mqtt" and any(files):
+            raise ConfigError("it has files for TLS, so its address must begin with mqtts://")
+        if key and not cert:
+            raise ConfigError("tls_key needs tls_cert")
+        for file in filter(None, files):
+            self._read(file)
+        return Broker(
+            url.hostname, port, Tls(ca, cert, key) if url.scheme == "mqtts" else None, user, password
+        )
 
     def _secret(self, settings: dict[str, str], name: str, folder: Path) -> str:
         """The value of NAME, NAME_file or NAME_env. Empty: none of them is given."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import holdfast
 
@@ -34,4 +34,28 @@ class Cluster:
         return holdfast.connect(self.endpoints, tls=self.tls, api_token=self.api_token, **options)
 
 
-Destination = Database | Cluster
+@dataclass(frozen=True)
+class Broker:
+    """An MQTT broker. Without `tls` the connection is plain."""
+
+    type: ClassVar[str] = "broker"
+    host: str
+    port: int
+    tls: holdfast.Tls | None = None
+    user: str = ""
+    password: str = field(default="", repr=False)
+
+    @property
+    def address(self) -> str:
+        """For messages."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+Destination = Database | Cluster | Broker
+
+GIVEN_AS: Final = {
+    "database": ("url", "URL"),
+    "cluster": ("endpoints", "HOST:PORT"),
+    "broker": ("broker", "mqtt://HOST:PORT"),
+}
+"""Each type, which is also a flag of the worker -> the setting with its address, and the form of that."""

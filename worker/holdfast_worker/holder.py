@@ -191,7 +191,9 @@ class Holder:
             raise StoppedError("its saved state is no JSON object. Delete the job and create it again")
         # Its own connections, so that its pages hold up neither leases nor other jobs.
         async with self._connect(namespace=self.job.namespace, name=f"job {self.job.path}") as client:
-            self._run = Run(self.job, client, self.destination, state, self._save)
+            self._run = Run(
+                self.job, client, self.destination, state, self._save, is_held=lambda: self._lease.is_held
+            )
             if not self._leaving.is_set():
                 await kind.work(self._run)
 

@@ -25,4 +25,5 @@ KINDS: Final = {
     "write-behind": Kind("holdfast_worker.write_behind.job", "database"),
     "rollout": Kind("holdfast_worker.rollout.job"),
     "mirror": Kind("holdfast_worker.mirror.job", "cluster", deleted_by="holdfast mirror delete"),
+    "mqtt": Kind("holdfast_worker.mqtt.job", "broker"),
 }

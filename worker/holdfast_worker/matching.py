@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from holdfast_worker.destinations import GIVEN_AS
 from holdfast_worker.kinds import KINDS
 from holdfast_worker.records import Job, Worker
 
@@ -37,12 +38,8 @@ def _destination_obstacle(job: Job, worker: Worker, needed: str) -> str:
 def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
     """Why none of the workers takes the job. Empty: one of them can."""
     if not workers:
-        flag = {"database": "--database", "cluster": "--cluster"}.get(
-            KINDS[job.kind].destination if job.kind in KINDS else ""
-        )
-        example = (
-            f" {flag} {job.destination}={'URL' if flag == '--database' else 'HOST:PORT'}" if flag else ""
-        )
+        needed = KINDS[job.kind].destination if job.kind in KINDS else ""
+        example = f" --{needed} {job.destination}={GIVEN_AS[needed][1]}" if needed else ""
         return f"no worker is running: start one with `holdfast worker{example}`"
     by_obstacle = {obstacle(job, worker): worker.name for worker in workers}
     if "" in by_obstacle:

@@ -56,6 +56,7 @@ class Run:
         state: what the job has last saved, on any worker. Empty at first.
         progress: the latest report. None until the first.
         items: how many items this call has delivered.
+        is_held: whether the lease has time left.
     """
 
     job: Job
@@ -65,6 +66,7 @@ class Run:
     store: Callable[[dict[str, Any]], Awaitable[None]] = _keep_in_memory
     progress: Progress | None = None
     items: int = 0
+    is_held: Callable[[], bool] = lambda: True
 
     def settings(self, form: type[Settings]) -> Settings:
         """The job's settings as a dataclass or a Struct. Raises StoppedError if they do not fit."""
@@ -82,6 +84,11 @@ class Run:
         """
         await self.store(state)
         self.state = state
+
+    def check_held(self) -> None:
+        """Raises RetryError if another worker may have begun. It costs no request."""
+        if not self.is_held():
+            raise RetryError("this worker no longer holds the job")
 
     def report(self, **changes: Any) -> None:
         """Says that the job works, and changes the given fields of `Progress`. It costs no request.

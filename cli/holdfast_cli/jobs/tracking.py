@@ -17,6 +17,7 @@ from typing import Any, Final
 import click
 import msgspec
 from holdfast._shared.network.endpoints import parse_endpoints
+from holdfast_worker.destinations import GIVEN_AS
 from holdfast_worker.matching import why_unheld
 from holdfast_worker.records import Job, Worker, now_ms
 from holdfast_worker.store import Entry, Jobs
@@ -31,19 +32,19 @@ NOTICE_S: Final = 2.5
 
 
 def destination_name(options: Options, given: str, kind: str) -> str:
-    """The name for `Job.destination`, given the value of --to. kind: database or cluster.
+    """The name for `Job.destination`, given the value of --to. kind: the type of destination.
 
     The worker of `holdfast dev` can be given an address. Raises click.ClickException.
     """
     if ":" not in given:
         return given
+    key, form = GIVEN_AS[kind]
     if (folder := dev_worker.folder_of(parse_endpoints(options.endpoints))) is None:
-        flag = "--database NAME=URL" if kind == "database" else "--cluster NAME=HOST:PORT"
         raise click.UsageError(
             "give the name of a destination, not its address: addresses and secrets stay with the workers."
-            f" Name it there with `holdfast worker {flag}`, or in the file of --config"
+            f" Name it there with `holdfast worker --{kind} NAME={form}`, or in the file of --config"
         )
-    return dev_worker.add_destination(folder, "url" if kind == "database" else "endpoints", given)
+    return dev_worker.add_destination(folder, key, given)
 
 
 async def find(jobs: Jobs, name: str, *, kind: str = "") -> Entry:

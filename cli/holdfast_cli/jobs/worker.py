@@ -49,6 +49,10 @@ def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None
     help="Another cluster, without rights, as a destination. May be repeated.",
 )  # fmt: skip
 @click.option(
+    "--broker", "brokers", multiple=True, metavar="[NAME=]mqtt://HOST:PORT",
+    help="An MQTT broker as a destination. May be repeated.",
+)  # fmt: skip
+@click.option(
     "--http", "--http-address", metavar="ADDRESS", callback=_address,
     help="Address of /metrics, /healthz and /readyz. Default: 127.0.0.1:7600, if it is free.",
 )  # fmt: skip
@@ -59,6 +63,7 @@ def worker(
     file: Path | None,
     databases: tuple[str, ...],
     clusters: tuple[str, ...],
+    brokers: tuple[str, ...],
     http: tuple[str, int] | None,
     log_format: str,
 ) -> None:
@@ -76,11 +81,11 @@ def worker(
     from holdfast_worker.main import run_until_signal
     from holdfast_worker.worker import WorkerProcess
 
-    if any(map(has_secret, databases)):
-        note("warning: other users of this machine can see a password in --database: use --config")
-    flags = [flag_table("url", each) for each in databases] + [
-        flag_table("endpoints", each) for each in clusters
-    ]
+    for flag, addresses in (("--database", databases), ("--broker", brokers)):
+        if any(map(has_secret, addresses)):
+            note(f"warning: other users of this machine can see a password in {flag}: use --config")
+    given = {"url": databases, "endpoints": clusters, "broker": brokers}
+    flags = [flag_table(key, each) for key, addresses in given.items() for each in addresses]
     connect = partial(options.connect, options.endpoints, timeout_s=options.timeout_s, **options.credentials)
     try:
         config = Config(file, flags)

@@ -77,7 +77,7 @@ def folder_of(addresses: Iterable[str]) -> Path | None:
 
 
 def add_destination(folder: Path, key: str, address: str) -> str:
-    """Returns the name that it has in the worker's file. key: url or endpoints. Raises CommandError."""
+    """Returns the name that it has in the worker's file. key: as in GIVEN_AS. Raises CommandError."""
     file = folder / CONFIG_FILE
     try:
         destination = Config(flags=[("new", {key: address})]).bindings["new"].destination

@@ -78,7 +78,7 @@ class DevicesUpdateRequest(_message.Message):
     @_builtins.property
     def replace_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Inner objects of the patches that replace the stored ones instead of being merged, such as "desired/net/wifi": a
-        section and a JSON Pointer. At most 1000.
+        section and a JSON Pointer, which may be empty. At most 1000.
         """
 
     def __init__(

@@ -54,6 +54,10 @@ def _advanced(version: int, by: int) -> int:
     return (version + by - 1) % LOW_BITS + 1
 
 
+def receipt_id(request_id: str) -> int:
+    return int.from_bytes(hashlib.blake2s(request_id.encode(), digest_size=8).digest())
+
+
 class Document:
     """A document that was read at `now_ms`. To store changes, write the result of `encoded`.
 
@@ -285,9 +289,8 @@ class Document:
         return sequence > latest
 
     def receipt(self, request_id: str, content: str) -> DeviceRecord.Receipt:
-        digest = hashlib.blake2s(request_id.encode(), digest_size=8).digest()
         return DeviceRecord.Receipt(
-            id=int.from_bytes(digest), content=zlib.crc32(content.encode()), time_ms=self._age_ms
+            id=receipt_id(request_id), content=zlib.crc32(content.encode()), time_ms=self._age_ms
         )
 
     def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:

@@ -29,7 +29,7 @@ class Edit:
             )
         self._replaced = [patches.path_of(f"/{text}") for text in dict.fromkeys(replace_paths)]
         for path in self._replaced:
-            if len(path) < 2 or patches.at(given, path) is None:
+            if patches.at(given, path) is None:
                 problem = (
                     f"{patches.where(path)} is not set by this update: name an object such as desired/wifi"
                 )
@@ -43,7 +43,7 @@ class Edit:
             patch, before, again = self._given[name], document.values(name), {}
             for path in self._replaced:
                 if path[0] == name:
-                    patch = patches.replacing(before, patch, path[1:])
+                    patch = patches.replacing({name: before}, {name: patch}, path)[name]
             after = patches.merged({} if self._replace else before, patch)
             if name == "desired" and document.version:
                 again = self._sent_again(before, after, document)

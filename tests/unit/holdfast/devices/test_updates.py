@@ -46,7 +46,7 @@ def test_a_value_is_sent_again_to_a_device_that_has_drifted(client):
     assert devices.update("d", wanted, resend=True).resent == devices.sync("d", point).patch == wanted
 
 
-@pytest.mark.parametrize("path", ["wifi", "desired", "desired/other", "reported/wifi", "/desired/wifi"])
+@pytest.mark.parametrize("path", ["wifi", "reported", "desired/other", "reported/wifi", "/desired/wifi"])
 def test_only_what_is_given_can_be_replaced(client, path):
     """A wrong path would silently merge."""
     with pytest.raises(holdfast.InvalidError, match="such as desired/wifi"):

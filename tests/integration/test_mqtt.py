@@ -1,0 +1,259 @@
+"""The MQTT bridge: a node with rights, a worker, and Mosquitto with the shipped configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import queue
+from contextlib import ExitStack
+
+import pytest
+from awscrt.mqtt import QoS
+from awsiot import iotshadow, mqtt_connection_builder
+from holdfast_chaos.cluster.worker_process import WorkerProcess
+from holdfast_cli.server.mosquitto import HOST, PROGRAM
+
+from tests.certificates import variables
+from tests.integration.mqtt_devices import WITHIN_S, Device, shipped_broker
+from tests.integration.process_cluster import eventually
+from tests.integration.secured_cluster import secured
+
+pytestmark = [pytest.mark.skipif(PROGRAM is None, reason="needs mosquitto"), pytest.mark.slow]
+CREATE = "mqtt create -n fleet"
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with shipped_broker(tmp_path_factory.mktemp("broker")) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, broker):
+    def destination(user):
+        ca, cert, key, _ = broker.certificates.client(user)
+        return {"broker": f"mqtts://{HOST}:{broker.port}", "tls_ca": ca, "tls_cert": cert, "tls_key": key}
+
+    def start_worker(number):
+        worker = WorkerProcess(number, started.home, destinations, environment)
+        worker.start()
+        stack.callback(worker.kill)
+        asyncio.run(worker.ready())
+        return worker
+
+    destinations = {"default": destination("holdfast-bridge"), "plain": {"broker": broker.url}}
+    destinations["confined"] = destination("somebody")
+    with secured(tmp_path_factory.mktemp("mqtt"), nodes=1) as started, ExitStack() as stack:
+        started.run("namespace create fleet --hashed --noevict --shards 2")
+        environment = variables(started.tls._asdict()) | {"HOLDFAST_ENDPOINTS": started.endpoints}
+        environment["HOLDFAST_TOKEN"] = started.user("worker", "admin -n fleet")
+        started.worker, started.start_worker = start_worker(1), start_worker
+        assert started.run(CREATE)["phase"] == "running"
+        yield started
+
+
+@pytest.fixture(scope="module")
+def devices(cluster):
+    with cluster.connect(cluster.token, namespace="fleet") as client:
+        yield client.devices
+
+
+def test_the_sdk_of_aws_gets_updates_and_receives_deltas(broker, devices):
+    """It is given only an endpoint and certificates."""
+    ca, cert, key, _ = broker.certificates.client("thing:1")
+    link = mqtt_connection_builder.mtls_from_path(
+        endpoint=HOST,
+        port=broker.port,
+        cert_filepath=cert,
+        pri_key_filepath=key,
+        ca_filepath=ca,
+        client_id="a",
+    )
+    link.connect().result(WITHIN_S)
+    shadow, qos = iotshadow.IotShadowClient(link), QoS.AT_LEAST_ONCE
+
+    def subscribed(topic, request):
+        arrived = queue.Queue()
+        getattr(shadow, f"subscribe_to_{topic}")(request("thing:1"), qos, arrived.put)[0].result(WITHIN_S)
+        return lambda: arrived.get(timeout=WITHIN_S)
+
+    try:
+        got = subscribed("get_shadow_accepted", iotshadow.GetShadowSubscriptionRequest)
+        missing = subscribed("get_shadow_rejected", iotshadow.GetShadowSubscriptionRequest)
+        accepted = subscribed("update_shadow_accepted", iotshadow.UpdateShadowSubscriptionRequest)
+        delta = subscribed("shadow_delta_updated_events", iotshadow.ShadowDeltaUpdatedSubscriptionRequest)
+        documents = subscribed("shadow_updated_events", iotshadow.ShadowUpdatedSubscriptionRequest)
+        shadow.publish_get_shadow(iotshadow.GetShadowRequest(thing_name="thing:1", client_token="g"), qos)
+        assert ((error := missing()).code, error.client_token) == (404, "g")
+
+        state = iotshadow.ShadowState(reported={"color": "red"})
+        shadow.publish_update_shadow(
+            iotshadow.UpdateShadowRequest(thing_name="thing:1", state=state, client_token="u"), qos
+        )
+        assert ((answer := accepted()).version, answer.client_token) == (1, "u")
+        assert documents().current.state.reported == devices.get("thing:1").reported == {"color": "red"}
+
+        devices.update("thing:1", {"color": "blue", "leds": [1]}, labels={"site": "oslo"})
+        event, change = delta(), documents()
+        assert (event.state, event.version) == ({"color": "blue", "leds": [1]}, 2)
+        assert event.metadata["leds"][0]["timestamp"] == event.metadata["color"]["timestamp"] > 0
+        assert (change.previous.version, change.current.version) == (1, 2)
+        assert ((answer := accepted()).state.desired, answer.client_token) == (event.state, None)
+
+        shadow.publish_get_shadow(iotshadow.GetShadowRequest(thing_name="thing:1"), qos)
+        state = got().state
+        assert (state.delta, state.reported) == (event.state, {"color": "red"})
+    finally:
+        link.disconnect().result(WITHIN_S)
+
+
+@pytest.mark.parametrize(
+    ("action", "payload", "code"),
+    [
+        ("update", b'{"clientToken": "t", "state":', 400),
+        ("update", {"clientToken": "t", "state": {"reported": {"a": 2}, "desired": {"a": 2}}}, 403),
+        ("update", {"clientToken": "t", "state": {"desired": None}}, 403),
+        ("delete", {"clientToken": "t"}, 403),
+        ("name/other/get", {"clientToken": "t"}, 404),
+        ("update", {"clientToken": "t", "state": {"reported": {"a": 2}}, "version": 7}, 409),
+        ("update", {"clientToken": "t", "state": {"reported": {"a": "x" * 70_000}}}, 413),
+        ("update", {"clientToken": "t", "state": {"reported": {"a": "x" * 200_000}}}, 413),
+        ("sync", {"clientToken": "t", "since": "x" * 100, "reported": {"a": 2}}, 400),
+    ],
+    ids=lambda value: str(value)[:70],
+)
+def test_a_bad_request_is_rejected_and_changes_nothing(broker, devices, action, payload, code):
+    """The answer has AWS's code, and the token."""
+    devices.update("bad", {"a": 1}, reported={"a": 1})
+    with Device(broker, "bad") as device:
+        answer = device.ask(action, payload)
+    assert (answer["code"], answer["clientToken"], devices.get("bad").version) == (code, "t", 1)
+
+
+def test_the_broker_confines_a_device(broker, devices):
+    """It neither reads nor writes the topics of another, forges no answer, and takes no session."""
+    filters = ("#", "$aws/#", "$aws/things/victim/shadow/update/delta")
+    with Device(broker, "victim") as victim, Device(broker, "other", "victim", filters) as other:
+        other.send("update", {"state": {"reported": {"a": 0}}}, topic=victim.topic)
+        other.send("update/delta", {"state": {"a": 0}}, topic=victim.topic)
+        other.send("update/delta", {"state": {"a": 0}})
+        devices.update("victim", {"a": 1})
+        assert victim.next("update/delta")["state"] == {"a": 1}
+        assert other.ask("get")["code"] == 404
+        assert {action for action, _ in other.unread} <= {"get"}
+        assert (victim.ask("get")["state"], victim.has_reconnected) == (
+            {"desired": {"a": 1}, "delta": {"a": 1}},
+            False,
+        )
+
+
+def test_repeated_and_late_reports_do_not_overwrite_newer_ones(broker, devices):
+    """A token tells a repeat, also if its version has passed. A timestamp tells the order."""
+    with Device(broker, "door") as door:
+        door.report("1", {"open": False}, version=0)
+        door.report("2", {"open": True}, timestamp=1000.5)
+        assert "code" not in door.report("1", {"open": False}, version=0)
+        assert door.report("3", {"open": False}, timestamp=1000.25)["code"] == 409
+        assert (devices.get("door").reported, devices.get("door").version) == ({"open": True}, 2)
+        assert door.next("update/documents", where=lambda body: "previous" in body)["clientToken"] == "2"
+
+
+def test_a_report_that_changes_nothing_still_gets_the_delta(broker, devices):
+    """Much firmware only reports when it starts. `get` counts as contact, and `sync` has deletions."""
+    devices.update("a/b+c#%", {"x": 1, "y": 1}, reported={"x": 0})
+    with Device(broker, "a%2Fb%2Bc%23%25") as device:
+        device.report("1", {"x": 0})
+        assert device.next("update/delta", where=lambda body: "clientToken" in body)["state"] == {
+            "x": 1,
+            "y": 1,
+        }
+        first = device.ask("sync")
+        devices.update("a/b+c#%", {"y": None})
+        second = device.ask("sync", {"since": first["point"], "reported": first["patch"]})
+        assert (first["full"], second["full"], second["patch"]) == (True, False, {"y": None})
+    devices.update("quiet", {"x": 1})
+    with Device(broker, "quiet") as device, Device(broker, "qui%65t") as alias:
+        assert (alias.ask("get")["code"], device.ask("get")["version"]) == (400, 1)
+    assert devices.get("quiet").heard_ms
+
+
+def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, devices):
+    """Requests wait at the broker, and a flood loses its oldest. A retained request is not repeated."""
+    with Device(broker, "lamp") as lamp, Device(broker, "flood") as flood:
+        lamp.ask("update", {"state": {"reported": {"mode": "old"}}}, retain=True)
+        lamp.report("1", {"mode": "new"})
+        cluster.run("job pause mqtt")
+        devices.update("lamp", {"level": 5})
+        for _ in range(200):
+            flood.paho.publish(
+                flood.topic + "update", json.dumps({"state": {"reported": {"n": "x" * 50_000}}}), 1
+            )
+        flood.send("update", {"state": {"reported": {"n": "last"}}, "clientToken": "last"})
+        lamp.send("update", {"state": {"reported": {"late": 1}}, "clientToken": "2"})
+        cluster.run("job resume mqtt")
+        assert lamp.next("update/accepted", where=lambda body: body.get("clientToken") == "2")
+        assert lamp.next("update/delta")["state"] == {"level": 5}
+        assert lamp.ask("get")["state"]["reported"] == {"mode": "new", "late": 1}
+        assert flood.next("update/rejected")["code"] == 429
+        flood.next("update/accepted", where=lambda body: body.get("clientToken") == "last")
+        assert devices.get("flood").reported == {"n": "last"}
+
+
+def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
+    """The schema holds for it too. A change while the job starts again is sent as well."""
+    with Device(broker, "switch") as switch:
+        cluster.run("job pause mqtt")
+        devices.update("switch", {"on": True, "level": 1})
+        cluster.run(f"{CREATE} --allow desired,delete --replace")
+        cluster.run("job resume mqtt")
+        assert switch.next("update/delta")["state"] == {"on": True, "level": 1}
+        devices.set_schema({"properties": {"limited": {"maximum": 1}}})
+        assert switch.ask("update", {"state": {"desired": {"limited": 2}}})["code"] == 400
+        clearing = {"state": {"desired": None, "reported": {"on": False}}, "clientToken": "c"}
+        assert switch.ask("update", clearing)["state"] == clearing["state"]
+        assert switch.ask("get")["state"] == {"reported": {"on": False}}
+        devices.update("switch", {"on": True})
+        switch.ask("update", clearing)
+        assert devices.get("switch").desired == {"on": True}
+        assert switch.ask("delete", {"clientToken": "d"})["version"] == 3
+        assert devices.get("switch") is None
+
+
+def test_create_refuses_what_cannot_work(cluster):
+    """It names the cause, and leaves no job."""
+    for words, cause in (
+        ("second", "serves these topics"),
+        ("second --to plain", "check mqtt:// or mqtts://"),
+        ("second --to confined", "Check the rights of the bridge's user"),
+        ("second --prefix /things", "single quotes"),
+        ("second --prefix other -n default", "evicts keys"),
+    ):
+        assert cause in str(cluster.run(f"{CREATE} {words}", None)), words
+    assert [job["name"] for job in cluster.run("job list")["jobs"]] == ["mqtt"]
+
+
+def test_a_broker_that_was_killed_loses_no_delta(broker, devices):
+    """It has forgotten all subscriptions, and the device returns later than the bridge."""
+    broker.stop(kill=True)
+    devices.update("valve", {"open": False})
+    broker.start()
+    with Device(broker, "witness") as witness:
+        devices.update("witness", {"a": 1})
+        witness.next("update/delta")
+        witness.ask("get")
+    with Device(broker, "valve") as valve:
+        assert valve.next("update/delta")["state"] == {"open": False}
+
+
+def test_a_frozen_bridge_does_not_overwrite_its_successor(cluster, broker, devices):
+    """Both get the same request, which has no token."""
+    with Device(broker, "gate") as gate:
+        gate.report("1", {"step": 1})
+        cluster.worker.pause()
+        gate.send("update", {"state": {"reported": {"step": 2}}})
+        cluster.start_worker(2)
+        assert gate.report("3", {"step": 3})["version"] == 3
+        cluster.worker.resume()
+        eventually(lambda: "its lease has ended" in cluster.worker.log_tail(), "the first worker gives up")
+        cluster.worker.stop()
+        assert ((found := gate.ask("get"))["state"]["reported"], found["version"]) == ({"step": 3}, 3)

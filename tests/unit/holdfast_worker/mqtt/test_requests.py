@@ -1,0 +1,80 @@
+"""When a request is stored and acknowledged, on the fake cluster and without a broker."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from holdfast.devices import Devices
+from holdfast.errors import Reason, error
+from holdfast.testing import FakeClient
+from holdfast_worker.mqtt import requests
+from holdfast_worker.mqtt.connection import Message
+from holdfast_worker.mqtt.notices import Notices
+from holdfast_worker.mqtt.topics import Settings
+from holdfast_worker.records import Job
+from holdfast_worker.run import RetryError, Run
+
+
+class Recorder:
+    """In place of the connection."""
+
+    def __init__(self):
+        self.events = []
+
+    def publish(self, topic, payload):
+        self.events.append(json.loads(payload).get("code", "accepted"))
+        return asyncio.sleep(0)
+
+    def acknowledge(self, _):
+        self.events.append("acknowledged")
+
+
+async def report(client, recorder, **fields):
+    run, settings = Run(Job(namespace="default", name="mqtt", kind="mqtt"), client, **fields), Settings()
+    notices = Notices(client, settings, recorder)
+    async with asyncio.TaskGroup() as tasks:
+        message = Message(settings.topic("d", "update"), b'{"state": {"reported": {"a": 1}}}', 1)
+        requests.Requests(run, settings, recorder, notices, tasks).receive(message)
+
+
+@pytest.mark.parametrize(("patience_s", "answer"), [(45, "accepted"), (0, 500)])
+def test_a_request_waits_for_the_cluster(monkeypatch, patience_s, answer):
+    """It is acknowledged after its answer, which tells whether it was stored."""
+    monkeypatch.setattr(requests, "PAUSE_S", 0)
+    monkeypatch.setattr(requests, "PATIENCE_S", patience_s)
+
+    async def scenario():
+        async with FakeClient() as client:
+            client.fail_next("devices.update", error(Reason.NO_QUORUM, "no majority"))
+            await report(client, recorder := Recorder())
+            assert recorder.events == [answer, "acknowledged"]
+            assert (await client.devices.get("d") is not None) == (answer == "accepted")
+
+    asyncio.run(scenario())
+
+
+def test_a_worker_that_froze_before_its_write_does_not_make_it(monkeypatch):
+    """Its lease ends just after it has looked, and its successor stores a later report."""
+
+    async def scenario():
+        async with FakeClient() as client:
+            successor = []
+
+            def is_held():
+                successor.append(asyncio.ensure_future(client.devices.update("d", reported={"a": 2})))
+                return len(successor) == 1
+
+            async def late(devices, method, request, timeout_s, call=Devices._call):
+                if method == "Update" and request.HasField("if_version"):
+                    await successor[0]
+                return await call(devices, method, request, timeout_s)
+
+            monkeypatch.setattr(Devices, "_call", late)
+            with pytest.raises(ExceptionGroup) as raised:
+                await report(client, recorder := Recorder(), is_held=is_held)
+            assert raised.group_contains(RetryError)
+            assert (recorder.events, (await client.devices.get("d")).version) == ([], 1)
+
+    asyncio.run(scenario())

@@ -1,0 +1,237 @@
+"""One connection to a broker, by MQTT 5. Paho speaks the protocol, on the worker's event loop.
+
+Invariants:
+- The broker keeps the session, so a message that was not acknowledged goes to the next connection.
+- Messages are acknowledged in the order of their arrival, as MQTT demands.
+- It never connects again. After any failure `keep` raises, and the job starts anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import ssl
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from paho.mqtt import client as paho
+from paho.mqtt.enums import CallbackAPIVersion
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+from paho.mqtt.subscribeoptions import SubscribeOptions
+
+from holdfast_worker.destinations import Broker
+from holdfast_worker.run import RetryError
+
+ANSWER_S: Final = 10
+"""For each step of the start, and the keepalive."""
+SESSION_S: Final = 24 * 3600
+"""How long the broker keeps requests for a bridge that is down."""
+UNACKNOWLEDGED_MAX: Final = 4000
+"""In each direction."""
+PACKET_BYTES_MAX: Final = 16 << 20
+"""The broker drops larger messages instead of sending them here."""
+HEADER_BYTES: Final = 16
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class Message:
+    """One that has arrived. `number`: 0 if it needs no acknowledgement."""
+
+    topic: str
+    payload: bytes
+    number: int
+    is_done: bool = False
+
+
+class Connection:
+    """See the module docstring.
+
+    Attributes:
+        has_session: the broker has kept the session of an earlier connection.
+    """
+
+    def __init__(self, broker: Broker, client_id: str) -> None:
+        self.has_session = False
+        self._broker, self._loop = broker, asyncio.get_running_loop()
+        self._paho = paho.Client(
+            CallbackAPIVersion.VERSION2, client_id, protocol=paho.MQTTv5, reconnect_on_failure=False,
+            manual_ack=True,
+        )  # fmt: skip
+        self._receive: Callable[[Message], None]
+        self._failure: asyncio.Future[str] = self._loop.create_future()
+        self._answer: asyncio.Future[Any] = self._loop.create_future()
+        self._arrived: deque[Message] = deque()
+        self._unsent: deque[tuple[str, bytes, asyncio.Future[bool]]] = deque()
+        self._sent: dict[int, tuple[str, asyncio.Future[bool]]] = {}
+        self._sent_max, self._bytes_max = 0, PACKET_BYTES_MAX
+
+    # ---- start and end: they raise RetryError ----
+
+    async def open(self, filters: list[str], receive: Callable[[Message], None]) -> None:
+        """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time."""
+        self._receive, client = receive, self._paho
+        connecting = self._loop.run_in_executor(None, self._connect)
+        try:
+            link = await asyncio.shield(connecting)
+        except (OSError, ValueError) as problem:
+            raise RetryError(f"cannot connect to the broker {self._broker.address}: {problem}") from None
+        finally:
+            await asyncio.wait([connecting])  # a late one would take the session from the next worker
+        client.on_connect, client.on_disconnect = self._on_connect, self._on_disconnect
+        client.on_message, client.on_publish = self._on_message, self._on_publish
+        client.on_subscribe = lambda _client, _data, _number, codes, _more: self._answer.set_result(codes)
+        client.on_socket_register_write = lambda *_: self._loop.add_writer(link, client.loop_write)
+        client.on_socket_unregister_write = lambda *_: self._loop.remove_writer(link)
+        client.on_socket_close = lambda *_: self._loop.remove_reader(link)
+        self._loop.add_reader(link, self._read)
+        await self.expect(self._answer, "does not answer: check its port, and that it speaks MQTT 5")
+        self._answer = self._loop.create_future()
+        # A retained request would take effect again at each start.
+        options = SubscribeOptions(qos=1, retainHandling=SubscribeOptions.RETAIN_DO_NOT_SEND)
+        client.subscribe([(each, options) for each in filters])
+        await self.expect(self._answer, "does not answer a subscription")
+        for each, code in zip(filters, self._answer.result(), strict=True):
+            if code.value != 1:
+                raise self._error(f"refuses the subscription to {each} with QoS 1: {code}")
+
+    def _connect(self) -> socket.socket:
+        """Blocks."""
+        broker, client = self._broker, self._paho
+        if broker.tls is not None:
+            context = ssl.create_default_context(cafile=broker.tls.ca)
+            if broker.tls.cert:
+                context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never a prompt
+            client.tls_set_context(context)
+        if broker.user:
+            client.username_pw_set(broker.user, broker.password or None)
+        client.max_inflight_messages = 0  # the broker's limit is known only later
+        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
+        wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
+        wishes.MaximumPacketSize = PACKET_BYTES_MAX
+        client.connect(broker.host, broker.port, ANSWER_S, clean_start=False, properties=wishes)
+        link = client.socket()
+        assert isinstance(link, socket.socket), "the transport is TCP"
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return link
+
+    async def expect(self, answer: asyncio.Future[Any], otherwise: str) -> None:
+        """Waits for something from the broker. otherwise: what to say of the broker if it does not come."""
+        await asyncio.wait([answer, self._failure], timeout=ANSWER_S, return_when=asyncio.FIRST_COMPLETED)
+        if self._failure.done() or not answer.done():
+            raise self._error(self._failure.result() if self._failure.done() else otherwise)
+
+    async def keep(self) -> None:
+        """Sends pings until the connection fails."""
+        while not self._failure.done():
+            self._paho.loop_misc()
+            await asyncio.wait([self._failure], timeout=1)
+        raise self._error(self._failure.result())
+
+    def close(self) -> None:
+        """Sends the acknowledgements that are due, if the socket takes them."""
+        self._paho.disconnect()
+        self._paho.loop_write()
+        if isinstance(link := self._paho.socket(), socket.socket):
+            self._loop.remove_reader(link)
+            self._loop.remove_writer(link)
+            self._paho.on_socket_close = self._paho.on_socket_unregister_write = None
+            link.close()
+
+    def _error(self, what: str) -> RetryError:
+        return RetryError(f"the broker {self._broker.address} {what}")
+
+    def _fail(self, what: str) -> None:
+        if not self._failure.done():
+            self._failure.set_result(what)
+
+    def _on_connect(self, _client: object, _data: object, flags: Any, code: Any, limits: Any) -> None:
+        if code.is_failure:
+            self._fail(f"refuses the connection: {code}. Check the destination's user and its secret")
+            return
+        self.has_session = flags.session_present
+        self._sent_max = min(UNACKNOWLEDGED_MAX, getattr(limits, "ReceiveMaximum", UNACKNOWLEDGED_MAX))
+        self._bytes_max = getattr(limits, "MaximumPacketSize", PACKET_BYTES_MAX)
+        self._answer.set_result(None)
+
+    def _on_disconnect(self, _client: object, _data: object, flags: Any, code: Any, _more: object) -> None:
+        if flags.is_disconnect_packet_from_server or code == "Keep alive timeout":
+            self._fail(f"has ended the connection: {code}")
+        elif self._sent_max:
+            self._fail("has closed the connection: it has stopped, or another client has the bridge's id")
+        else:
+            self._fail("has closed the connection at once: check mqtt:// or mqtts://, and the certificate")
+
+    # ---- receiving ----
+
+    def _read(self) -> None:
+        try:
+            self._paho.loop_read()
+        except Exception as problem:  # noqa: BLE001 - Paho raises many kinds for a packet that is not MQTT
+            self._fail(f"has sent what the bridge cannot read: {problem!r}")
+            return
+        # What TLS has decrypted no longer makes the socket readable.
+        if isinstance(link := self._paho.socket(), ssl.SSLSocket) and link.pending():
+            self._loop.call_soon(self._read)
+
+    def _on_message(self, _client: object, _data: object, given: paho.MQTTMessage) -> None:
+        message = Message(given.topic, given.payload, given.mid if given.qos else 0)
+        if message.number:
+            self._arrived.append(message)
+        if given.retain:
+            self.acknowledge(message)
+        else:
+            self._receive(message)
+
+    def acknowledge(self, message: Message) -> None:
+        """The broker may forget the message."""
+        message.is_done, message.payload = True, b""
+        while self._arrived and self._arrived[0].is_done:
+            self._paho.ack(self._arrived.popleft().number, 1)
+
+    # ---- sending ----
+
+    @property
+    def backlog(self) -> int:
+        """How many messages wait to be sent."""
+        return len(self._unsent)
+
+    def publish(self, topic: str, payload: bytes) -> asyncio.Future[bool]:
+        """Sends with QoS 1, in the order of the calls.
+
+        The result is done when the broker has the message. False: nobody has subscribed to it.
+        """
+        taken: asyncio.Future[bool] = self._loop.create_future()
+        if (size := len(topic.encode()) + len(payload) + HEADER_BYTES) > self._bytes_max:
+            log.warning("mqtt.too_large topic=%r bytes=%d broker_allows=%d", topic, size, self._bytes_max)
+            taken.set_result(False)
+        else:
+            self._unsent.append((topic, payload, taken))
+            self._send()
+        return taken
+
+    def publish_unsure(self, topic: str, payload: bytes) -> None:
+        """Sends with QoS 0, which takes no turn from other messages."""
+        self._paho.publish(topic, payload)
+
+    def _send(self) -> None:
+        while self._unsent and len(self._sent) < self._sent_max:
+            topic, payload, taken = self._unsent.popleft()
+            self._sent[self._paho.publish(topic, payload, qos=1).mid] = topic, taken
+
+    def _on_publish(self, _client: object, _data: object, number: int, code: Any, _more: object) -> None:
+        if number not in self._sent:
+            return
+        topic, taken = self._sent.pop(number)
+        if code.is_failure:
+            self._fail(f"refuses a message to {topic[:200]}: {code}. Check the rights of the bridge's user")
+            return
+        with contextlib.suppress(asyncio.InvalidStateError):  # its task was cancelled
+            taken.set_result(code != "No matching subscribers")
+        self._send()

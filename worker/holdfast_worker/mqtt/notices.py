@@ -1,0 +1,237 @@
+"""Tells devices of changes to their documents, whoever has made them.
+
+A watch of the namespace brings each change. Nothing is stored about what was sent, because a delta has all
+that a device lacks: after any gap, each device that has one gets it again.
+
+Invariants:
+- The watch is open before deltas are sent again, so no change falls between the two.
+- A document that was read is not sent after a newer one from the watch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections import OrderedDict
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from holdfast import Client, Event, EventKind, Watch
+from holdfast._shared import retry
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.document import Document, receipt_id
+from holdfast._shared.documents.patches import Json
+from holdfast._shared.revised import ending_with
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_worker.mqtt import shadows
+from holdfast_worker.mqtt.connection import Connection
+from holdfast_worker.mqtt.topics import Settings, spelling
+from holdfast_worker.records import now_ms
+
+BACKLOG_MAX: Final = 1000
+"""Of messages that the broker has not taken. Beyond it the watch waits."""
+REQUESTS_KEPT: Final = 20_000
+READS_AT_ONCE: Final = 16
+PAGE_S: Final = 60.0
+PAUSE_S: Final = 5.0
+POLL_S: Final = 0.02
+PRESENT_MS: Final = 3600_000
+"""A broker also takes messages for a device that is off. One that was heard within this time counts as on."""
+
+log = logging.getLogger(__name__)
+
+
+async def read(client: Client, device: str, *, fetch: bool = False) -> pb.DeviceDocument | None:
+    """The document with the times of its fields. Raises HoldfastError."""
+    found = await client.devices._call("Get", pb.DevicesGetRequest(device=device, fetch=fetch), None)
+    return found.document if found.HasField("document") else None
+
+
+class Notices:
+    """See the module docstring. It watches from its creation until `close`.
+
+    Attributes:
+        is_resending: some devices may not have their deltas yet.
+    """
+
+    def __init__(self, client: Client, settings: Settings, connection: Connection) -> None:
+        self._client, self._settings, self._connection = client, settings, connection
+        self._watch = self._open()
+        self._has_gap = asyncio.Event()
+        self._requests: OrderedDict[tuple[str, int], str | None] = OrderedDict()
+        self._being_read: set[str] = set()
+        self._fetched: set[str] = set()
+        self._has_fetched = asyncio.Event()
+        self.is_resending = True
+
+    def _open(self) -> Watch:
+        return self._client.watch(with_previous=True)
+
+    async def close(self) -> None:
+        await self._watch.aclose()
+
+    async def until_watching(self) -> None:
+        """Returns when each shard has accepted the watch."""
+        while not (self._watch.parts and all(part.point for part in self._watch.parts)):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+
+    # ---- changes ----
+
+    def expect(self, device: str, request_id: str, token: str | None) -> None:
+        """The change by this request of a device gets its token, and its `accepted` comes from elsewhere."""
+        self._remember(device, receipt_id(request_id), token)
+
+    def expect_deletion(self, device: str, version: int) -> None:
+        """As `expect`."""
+        self._remember(device, -version, None)
+
+    def _remember(self, device: str, number: int, token: str | None) -> None:
+        self._requests[device, number] = token
+        self._requests.move_to_end((device, number))
+        if len(self._requests) > REQUESTS_KEPT:
+            self._requests.popitem(last=False)
+
+    async def follow(self) -> None:
+        """Runs until it is cancelled. Raises HoldfastError."""
+        while True:
+            try:
+                async for event in self._watch:
+                    assert isinstance(event, Event), "it has asked for no snapshot"
+                    try:
+                        last = await self._tell(event)
+                    except HoldfastError as problem:
+                        if problem.reason is not Reason.WRONG_TYPE:  # which is another kind of key
+                            self._has_gap.set()
+                    else:
+                        if last and self._connection.backlog > BACKLOG_MAX:
+                            await last
+            except HoldfastError as problem:
+                if problem.reason is not Reason.COMPACTED:
+                    raise
+                log.warning("mqtt.behind namespace=%s", self._client.namespace)
+            self._watch = self._open()
+            self._has_gap.set()
+
+    async def _tell(self, event: Event) -> asyncio.Future[bool] | None:
+        """Returns the last message that it has published."""
+        try:
+            device, before = event.key.decode(), None
+        except UnicodeDecodeError:
+            return None
+        if event.previous is not None:
+            # The event does not have that revision. Any that is earlier than its own will do.
+            before = Document(device, event.previous, event.revision - 1, 0)
+        if event.kind is EventKind.PUT:
+            after = Document(device, value := event.value or b"", event.revision, 0)
+            if value == ending_with(value, event.revision):
+                return self._tell_update(before, after)
+            await self.resend(device)  # it is a copy, whose version only a node can tell
+            return None
+        if event.kind is EventKind.TOUCHED:
+            return None
+        self._being_read.discard(device)
+        version = before.record.version if before else 0
+        if self._requests.pop((device, -version), "absent") is None:
+            return None
+        return self._publish(device, "delete/accepted", {"version": version} if version else {})
+
+    def _tell_update(self, before: Document | None, after: Document) -> asyncio.Future[bool] | None:
+        device, record = after.device, after.record
+        if (
+            before is not None
+            and after.revision(*shadows.SECTIONS) != after.key_revision
+            and before.record.desired.json == record.desired.json
+            and before.record.reported.json == record.reported.json
+        ):
+            return None  # only its labels, or the time of the last contact
+        self._being_read.discard(device)
+        receipt = record.receipts[-1] if record.receipts else None
+        request = (device, receipt.id if receipt and receipt.answer == after.key_revision + 1 else 0)
+        token, current = self._requests.get(request), after.message(with_fields=True)
+        # The delta first: some firmware drops it if another message has had its version.
+        self._publish_delta(current, token)
+        body = {"previous": shadows.snapshot(before.message(with_fields=True))} if before else {}
+        body["current"] = shadows.snapshot(current)
+        last = self._publish(device, "update/documents", body, token)
+        if request in self._requests:
+            return last
+        state = patches.difference(body["previous"]["state"] if before else {}, body["current"]["state"])
+        return self._publish(device, "update/accepted", shadows.accepted(state, current.version))
+
+    def _publish_delta(self, document: pb.DeviceDocument, token: str | None = None) -> bool:
+        """Returns whether there is one."""
+        if (body := shadows.delta(document)) is None:
+            return False
+        taken = self._publish(document.device, "update/delta", body, token)
+        if document.unfetched and document.heard_ms > now_ms() - PRESENT_MS:
+            taken.add_done_callback(partial(self._note_fetch, document.device))
+        return True
+
+    def _publish(
+        self, device: str, action: str, body: Json, token: str | None = None
+    ) -> asyncio.Future[bool]:
+        topic = self._settings.topic(spelling(device), action)
+        return self._connection.publish(topic, shadows.encoded(body, token))
+
+    # ---- rollouts ----
+
+    def _note_fetch(self, device: str, taken: asyncio.Future[bool]) -> None:
+        if not taken.cancelled() and taken.result():
+            self._fetched.add(device)
+            self._has_fetched.set()
+
+    async def record_fetches(self) -> None:
+        """Starts the deadlines of devices that were sent the change of a rollout. It never returns."""
+        while True:
+            await self._has_fetched.wait()
+            self._has_fetched.clear()
+            while names := [self._fetched.pop() for _ in range(min(READS_AT_ONCE, len(self._fetched)))]:
+                with suppress(HoldfastError):  # the device stays pending until its next request
+                    await asyncio.gather(*(read(self._client, name, fetch=True) for name in names))
+
+    # ---- gaps ----
+
+    async def resend(self, device: str, token: str | None = None) -> None:
+        """Sends the device's delta and document again, if it has a delta. Raises HoldfastError."""
+        self._being_read.add(device)
+        try:
+            document = await read(self._client, device)
+            is_latest = device in self._being_read
+        finally:
+            self._being_read.discard(device)
+        if document is not None and is_latest and self._publish_delta(document, token):
+            await self._publish(device, "update/documents", {"current": shadows.snapshot(document)}, token)
+
+    async def fill_gaps(self, again_after_s: Sequence[float]) -> None:
+        """Resends all deltas now, after each of these pauses, and whenever the watch has fallen behind."""
+        for pause_s in itertools.chain(again_after_s, itertools.repeat(None)):
+            self.is_resending = True
+            await self._resend_all()
+            self.is_resending = False
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._has_gap.wait(), pause_s)
+
+    async def _resend_all(self) -> None:
+        while True:
+            self._has_gap.clear()
+            await self.until_watching()
+            names = []
+            try:
+                async for device in self._client.devices.list(differs=True, timeout_s=PAGE_S):
+                    names.append(device.name)
+                    if len(names) == READS_AT_ONCE:
+                        await asyncio.gather(*map(self.resend, names))
+                        names.clear()
+                await asyncio.gather(*map(self.resend, names))
+            except HoldfastError as problem:
+                if not retry.may_pass(problem.reason):
+                    raise
+                log.warning("mqtt.resend_waits namespace=%s problem=%r", self._client.namespace, str(problem))
+                await asyncio.sleep(PAUSE_S)
+            else:
+                return
