@@ -17,15 +17,12 @@ from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared import retry
 from holdfast._shared.documents.methods import WRITES, new_field, unfinished_upgrade
-from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
-from holdfast.v1.placement_pb2 import GetMapResponse
 
 log = logging.getLogger("holdfast.devices")
 
 SERVICE: Final = "/holdfast.v1.Devices/"
-VERSIONS_LEVEL: Final = 4
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
 """A watch that is refused tries once more: a new API token or another node may be accepted."""
@@ -36,7 +33,6 @@ class RemoteDevices:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._has_versions = False
 
     def _leader(self, request: Any) -> int:
         """Answers name no leader, so it is taken from the map, which a busy client renews now and then."""
@@ -47,13 +43,12 @@ class RemoteDevices:
 
     async def _check_level(self, field: str, timeout_s: float) -> None:
         """A node of an earlier release would ignore the field, and do something else than was asked."""
-        data = await unary.call(self._session, wire.GET_MAP, b"", timeout_s)
-        if GetMapResponse.FromString(data).feature_level < VERSIONS_LEVEL:
+        await self._session.wait_for_cluster(timeout_s)
+        if not self._session.has_queues:  # they came with the same feature level
             raise unfinished_upgrade(field)
-        self._has_versions = True
 
     async def call(self, method: str, request: Any, timeout_s: float) -> Any:
-        if not self._has_versions and method != "Sync" and (field := new_field(request)):
+        if not self._session.has_queues and method != "Sync" and (field := new_field(request)):
             began = time.monotonic()
             await self._check_level(field, timeout_s)
             timeout_s = max(0.01, began + timeout_s - time.monotonic())
