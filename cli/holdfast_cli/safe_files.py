@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import IO
 
 
 @contextmanager
@@ -28,10 +29,17 @@ def locked(folder: Path) -> Iterator[None]:
 
 def replace_file(path: Path, data: bytes, mode: int = 0o600) -> None:
     """Writes a file as a whole. Raises OSError."""
+    with replacing(path, mode) as file:
+        file.write(data)
+
+
+@contextmanager
+def replacing(path: Path, mode: int = 0o600) -> Iterator[IO[bytes]]:
+    """A new file, which takes the place of `path` if the block succeeds. Raises OSError."""
     file = tempfile.NamedTemporaryFile(dir=path.parent, delete=False)  # noqa: SIM115 - renamed below
     try:
         with file:
-            file.write(data)
+            yield file
             file.flush()
             os.fsync(file.fileno())
         Path(file.name).chmod(mode)

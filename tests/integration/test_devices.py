@@ -360,3 +360,19 @@ def test_no_device_misses_a_change_under_faults(tmp_path):
 def test_the_checker_finds_forgotten_deletions(tmp_path):
     """`python -m tests.planted.device_bugs` tries all planted bugs."""
     assert "wrong document" in device_bugs.broken_rules("no-deletions", tmp_path / "run")
+
+
+def test_a_fleet_is_imported_exported_and_imported_again(cluster, devices, tmp_path):
+    """More devices than calls in flight. They keep their versions, and count as heard only after a sync."""
+    shadows = [
+        {"thingName": f"moved:{number}", "state": {"desired": {"level": number}}, "version": 100 + number}
+        for number in range(300)
+    ]
+    (file := tmp_path / "shadows.json").write_text(json.dumps(shadows))
+
+    assert command(cluster, f"device import {file} -n fleet")["created"] == 300
+    assert command(cluster, f"device export {file} --prefix moved: -n fleet") == {"devices": 300}
+    assert command(cluster, f"device import {file} --overwrite -n fleet")["unchanged"] == 300
+
+    assert (devices.get("moved:7").version, devices.get("moved:7").heard_ms) == (107, None)
+    assert devices.sync("moved:7").patch == {"level": 7}

@@ -152,6 +152,7 @@ STOPS_AT = {
         "holdfast_cli.placement.*",
         "holdfast_cli.backup.*",
         "holdfast_cli.recovery.*",
+        "holdfast_cli.devices.transfer.*",
         "holdfast_cli.mirror.*",
         "holdfast_worker.*",
         "holdfast_node.access.*",

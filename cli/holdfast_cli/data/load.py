@@ -26,7 +26,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data import evictions, loader
 from holdfast_cli.data.client import client_options, open_client
-from holdfast_cli.files.load_progress import LoadProgress
+from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import Asked, OpenFile, open_file
 from holdfast_cli.files.options import file_options
 from holdfast_cli.files.problems import FileError, Problems
@@ -97,7 +97,8 @@ def load(
     except (FileError, TextFileError) as problem:
         name = getattr(source, "name", "-")
         raise CommandError(f"{name}: {problem}. Nothing was written") from None
-    _load(options, file, LoadProgress(raw, file.lines), remarks, namespace, session_file)
+    progress = LoadProgress(size_of(raw), lambda: file.lines.bytes_read)
+    _load(options, file, progress, remarks, namespace, session_file)
 
 
 def _load(

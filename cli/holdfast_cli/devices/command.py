@@ -24,6 +24,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, showing
+from holdfast_cli.devices.transfer import command as transfer
 from holdfast_cli.output import print_json, print_table
 from holdfast_cli.parameters import LABEL
 
@@ -73,6 +74,7 @@ def register(root: click.Group) -> None:
     ):
         name = function.__name__.partition("_")[0]
         verb(group, name, _EXAMPLES[name])(function)
+    transfer.register(group)
 
 
 def _in_namespace(function: Any) -> Any:

@@ -37,6 +37,7 @@ _DECODER: Final = json.JSONDecoder(
     parse_float=Number, parse_int=Number, parse_constant=Number, object_pairs_hook=fields_of
 )
 _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
+_BETWEEN_IN_PAGE: Final = re.compile(r"[\s,]*")
 _BETWEEN_FIELDS: Final = re.compile(r"[\s,:\[}]*")
 # A text that ends inside a value fails at its end, or at most one literal before it.
 _LITERAL: Final = len("false")
@@ -58,7 +59,10 @@ def by_line(lines: Iterable[str]) -> Iterator[Found]:
             yield bad_row(line, RowError("not JSON: too many levels"))
 
 
-def across_lines(pieces: Iterable[str], *, is_all: bool = True, in_object: bool = False) -> Iterator[Found]:
+def across_lines(
+    pieces: Iterable[str], *, is_all: bool = True, in_object: bool = False,
+    decoder: json.JSONDecoder = _DECODER, page: re.Pattern[str] | None = None,
+) -> Iterator[Found]:  # fmt: skip
     """Yields the values of arrays, or written one after another, with the lines where they begin.
 
     After a mistake, reading continues at the next line that begins with { and is not indented inside the row.
@@ -67,8 +71,11 @@ def across_lines(pieces: Iterable[str], *, is_all: bool = True, in_object: bool 
         pieces: the text, cut anywhere.
         is_all: report what is incomplete at the end.
         in_object: the array is an object whose { has been replaced. Its names and values alternate.
+        decoder: its hooks may raise RowError.
+        page: matches an object up to the [ of its array of rows. The rows are yielded, and then the object
+            with null in their place.
     """
-    reader = _ValueReader(_BETWEEN_FIELDS if in_object else _BETWEEN)
+    reader = _ValueReader(_BETWEEN_FIELDS if in_object else _BETWEEN, decoder, page)
     for piece in pieces:
         yield from reader.feed(piece)
     yield from reader.values()
@@ -79,8 +86,11 @@ def across_lines(pieces: Iterable[str], *, is_all: bool = True, in_object: bool 
 class _ValueReader:
     """Splits JSON text into values. line: of the text that has not been read, from 1."""
 
-    def __init__(self, between: re.Pattern[str]) -> None:
-        self._between = between
+    def __init__(
+        self, between: re.Pattern[str], decoder: json.JSONDecoder, page: re.Pattern[str] | None
+    ) -> None:
+        self._between, self._decoder, self._page = between, decoder, page
+        self._page_head = ""  # of the page whose rows are being read
         self._text = ""
         self._at = 0
         self._line = 1
@@ -114,27 +124,48 @@ class _ValueReader:
         self._at = 0
         self._waiting.clear()
         while self._skip_between():
+            if self._page is not None and self._crosses_page(self._page):
+                continue
             line = self._line
             try:
-                value, end = _DECODER.raw_decode(self._text, self._at)
+                value, end = self._decoder.raw_decode(self._text, self._at)
             except RecursionError:
                 yield bad_row(line, RowError("not JSON: too many levels"))
                 end = _next_object(self._text, self._at)
             except json.JSONDecodeError as problem:
-                if _may_continue(problem) and len(self._text) - self._at <= LINE_CHARACTERS_MAX:
+                if not _may_continue(problem):
+                    line += self._text.count("\n", self._at, problem.pos)
+                    yield _not_json(line, problem, self._text)
+                elif len(self._text) - self._at <= LINE_CHARACTERS_MAX:
                     return
-                line += self._text.count("\n", self._at, problem.pos)
-                yield _not_json(line, problem, self._text)
+                else:
+                    cause = f"not JSON within {LINE_CHARACTERS_MAX >> 20} Mi characters"
+                    yield bad_row(line, RowError(cause, "the row is too long, or is never closed"))
                 end = self._leave_row(problem.pos)
+            except ValueError as problem:  # of a hook
+                yield bad_row(line, problem)
+                end = self._leave_row(self._at)
             else:
                 yield line, value
             self._advance(end)
+
+    def _crosses_page(self, page: re.Pattern[str]) -> bool:
+        """Enters or leaves the rows of a page, if they begin or end here."""
+        if not self._page_head and (head := page.match(self._text, self._at)):
+            self._page_head = head[0][:-1].replace("\n", " ")
+            self._advance(head.end())
+            return True
+        if self._page_head and self._text[self._at] == "]":
+            self._text, self._at = f"{self._page_head}null{self._text[self._at + 1 :]}", 0
+            self._page_head = ""
+            return True
+        return False
 
     def end(self) -> Iterator[Found]:
         """Reports what is incomplete at the end of the file."""
         if self._skip_between():
             yield bad_row(self._line, RowError("the file ends inside this row: it is cut off"))
-        elif self._depth > 0:
+        elif self._depth > 0 or self._page_head:
             yield bad_row(self._line, RowError("the array has no end: the file is cut off"))
 
     def _leave_row(self, mistake: int) -> int:
@@ -151,7 +182,7 @@ class _ValueReader:
             self._advance(after.end() if after else len(self._text))
             if after:
                 self._resume = None
-        found = self._between.match(self._text, self._at)
+        found = (_BETWEEN_IN_PAGE if self._page_head else self._between).match(self._text, self._at)
         assert found is not None
         self._depth += found[0].count("[") - found[0].count("]") - found[0].count("}")
         self._advance(found.end())

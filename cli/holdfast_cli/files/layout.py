@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from holdfast_cli.files.columns import Columns, are_names, find_columns, may_be_names, plain
@@ -58,20 +58,45 @@ def find_table(
         header: whether there is one, as the user says.
         names: of the columns, as the user says.
     """
+    readings, separator = _readings(block, separator)
+    if header is not False:
+        with_header = [
+            (reading, at) for reading in readings if (at := _header(reading.rows, are_names)) is not None
+        ]
+        if len(with_header) > 1:
+            raise _ambiguous([reading for reading, _ in with_header])
+        if with_header:
+            return _below_header(*with_header[0], names)
+    return _without_known_header(_choose(readings, separator), header, names)
+
+
+def find_header(
+    block: Sequence[str], separator: str | None, is_header: Callable[[Sequence[str]], bool]
+) -> tuple[Dialect, int] | None:
+    """The dialect of a table with other columns than those of keys, and the line of their names.
+
+    None: there is no such line. Raises FileError.
+    """
+    readings, _ = _readings(block, separator)
+    found = [(reading, at) for reading in readings if (at := _header(reading.rows, is_header)) is not None]
+    if not found:
+        return None
+    reading, at = max(found, key=lambda each: len(each[0].rows[each[1]][1]))
+    if above := _row_above(reading, at):
+        line = reading.rows[at][0]
+        raise FileError(f"line {line} has the column names, but line {above} above it looks like a row")
+    return reading.dialect, reading.rows[at][0]
+
+
+def _readings(block: Sequence[str], separator: str | None) -> tuple[list[_Reading], str | None]:
+    """The first rows by each separator that is possible, and the separator if user or file name one."""
     hinted = next((at for at, line in enumerate(block[:3]) if _SEPARATOR_HINT.match(line)), None)
     lines = list(block)
     if hinted is not None:  # Excel writes sep=; above the table
         hint = _SEPARATOR_HINT.match(block[hinted])
         separator = separator or (hint[1] if hint else None)
         lines[: hinted + 1] = ["\n"] * (hinted + 1)
-    readings = [_read(lines, sign) for sign in ([separator] if separator else SEPARATOR_NAMES)]
-    if header is not False:
-        with_header = [(reading, at) for reading in readings if (at := _header(reading.rows)) is not None]
-        if len(with_header) > 1:
-            raise _ambiguous([reading for reading, _ in with_header])
-        if with_header:
-            return _below_header(*with_header[0], names)
-    return _without_known_header(_choose(readings, separator), header, names)
+    return [_read(lines, sign) for sign in ([separator] if separator else SEPARATOR_NAMES)], separator
 
 
 def _read(lines: Sequence[str], separator: str) -> _Reading:
@@ -96,19 +121,26 @@ def _filled_rows(lines: Sequence[str], dialect: Dialect) -> list[Numbered]:
     return [(line, row) for line, row in found if not is_rule(row)]
 
 
-def _header(rows: Sequence[Numbered]) -> int | None:
-    return next((at for at, (_, row) in enumerate(rows[:_ROWS_ABOVE_HEADER_MAX]) if are_names(row)), None)
+def _header(rows: Sequence[Numbered], is_header: Callable[[Sequence[str]], bool]) -> int | None:
+    return next((at for at, (_, row) in enumerate(rows[:_ROWS_ABOVE_HEADER_MAX]) if is_header(row)), None)
+
+
+def _row_above(reading: _Reading, at: int) -> int:
+    """The first line above the header that is no title; 0: none."""
+    for line, titles in reading.rows[:at]:
+        if sum(map(bool, titles)) > 1 and not _is_title(titles, reading.rows[at][1]):
+            return line
+    return 0
 
 
 def _below_header(reading: _Reading, at: int, names: Sequence[str] | None) -> Table:
     line, row = reading.rows[at]
     _refuse_single_quotes(reading.rows[at:])
-    for above, titles in reading.rows[:at]:
-        if sum(map(bool, titles)) > 1 and not _is_title(titles, row):
-            raise FileError(
-                f"line {line} has the column names, but line {above} above it looks like a row: remove it,"
-                f" or say --no-header if line {line} is a row too"
-            )
+    if above := _row_above(reading, at):
+        raise FileError(
+            f"line {line} has the column names, but line {above} above it looks like a row: remove it,"
+            f" or say --no-header if line {line} is a row too"
+        )
     header = frozenset(() if names else map(plain, row))
     return Table(reading.dialect, _columns(line, names or row), len(row), line + 1, header)
 

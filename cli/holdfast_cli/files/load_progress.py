@@ -1,15 +1,15 @@
-"""What `holdfast load` shows while it runs: a progress bar on a terminal, and problems as lines above it."""
+"""What a long transfer shows while it runs: a progress bar on a terminal, and problems as lines above it."""
 
 from __future__ import annotations
 
 import os
 import sys
 import time
+from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, BinaryIO, Self
 
 from holdfast._redaction import redact
-from holdfast._shared.text_files import TextLines
 
 from holdfast_cli.commands import note
 
@@ -20,16 +20,18 @@ _BETWEEN_UPDATES_S = 0.1
 
 
 class LoadProgress:
-    """Shows the share of the file that was read, the rows that are loaded and their rate."""
+    """Shows the share that is done, the number of rows or other things, and their rate."""
 
-    def __init__(self, source: BinaryIO, lines: TextLines) -> None:
-        self._lines = lines
-        self._total = _size(source)
+    def __init__(
+        self, total: int | None, done: Callable[[], int], doing: str = "loading", things: str = "rows"
+    ) -> None:
+        """total: what `done` returns at the end. None: not known."""
+        self._total, self._done, self._doing, self._things = total, done, doing, things
         self._bar: Progress | None = None
         self._began = self._shown = time.monotonic()
 
     def __repr__(self) -> str:
-        return f"<LoadProgress {self._lines.bytes_read} of {self._total} bytes>"
+        return f"<LoadProgress {self._done()} of {self._total}>"
 
     def __enter__(self) -> Self:
         if sys.stderr.isatty():
@@ -37,8 +39,9 @@ class LoadProgress:
             from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn
 
             self._bar = Progress(
-                TextColumn("loading"), BarColumn(), TaskProgressColumn(), TextColumn("{task.fields[rows]}"),
+                TextColumn(self._doing), BarColumn(), TaskProgressColumn(), TextColumn("{task.fields[rows]}"),
                 TimeRemainingColumn(), console=Console(stderr=True), transient=True,
+                redirect_stdout=False,
             )  # fmt: skip
             self._bar.add_task("load", total=self._total, rows="")
             self._bar.start()
@@ -59,7 +62,7 @@ class LoadProgress:
         self._shown = now
         rate = rows / (now - self._began)
         self._bar.update(
-            self._bar.task_ids[0], completed=self._lines.bytes_read, rows=f"{rows:,} rows, {rate:,.0f}/s"
+            self._bar.task_ids[0], completed=self._done(), rows=f"{rows:,} {self._things}, {rate:,.0f}/s"
         )
 
     def report(self, text: str) -> None:
@@ -70,7 +73,7 @@ class LoadProgress:
             self._bar.console.print(redact(text, guess=False), markup=False, highlight=False, soft_wrap=True)
 
 
-def _size(source: BinaryIO) -> int | None:
+def size_of(source: BinaryIO) -> int | None:
     """The size of a regular file. None: it is a pipe."""
     try:
         return os.fstat(source.fileno()).st_size or None

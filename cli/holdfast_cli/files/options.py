@@ -36,12 +36,17 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None
     return None if names is None else tuple(names.split(","))
 
 
+separator_option = click.option(
+    "--separator", metavar="CHARACTER", callback=_separator,
+    help="Between the cells of a table: a character, or comma, semicolon, tab, pipe. Default: found out.",
+)  # fmt: skip
+encoding_option = click.option(
+    "--encoding", metavar="NAME", callback=_encoding,
+    help="Of a file that is neither UTF-8 nor has a byte-order mark, such as cp1252.",
+)  # fmt: skip
 _OPTIONS = (
     click.option("--format", "form", type=click.Choice(FORMATS), help="Of the file. Default: found out."),
-    click.option(
-        "--separator", metavar="CHARACTER", callback=_separator,
-        help="Between the cells of a table: a character, or comma, semicolon, tab, pipe. Default: found out.",
-    ),
+    separator_option,
     click.option(
         "--header/--no-header", default=None, help="Whether a table has column names. Default: found out."
     ),
@@ -50,10 +55,7 @@ _OPTIONS = (
         help="What the columns of a table are, in order: key, value, ttl, ttl_ms, key_b64, value_b64, or -"
         " for one that is not used.",
     ),
-    click.option(
-        "--encoding", metavar="NAME", callback=_encoding,
-        help="Of a file that is neither UTF-8 nor has a byte-order mark, such as cp1252.",
-    ),
+    encoding_option,
     click.option(
         "--redis-db", type=click.IntRange(min=0), metavar="N",
         help="Of a dump of Redis, read only this database. Default: the first; keys of others are reported.",

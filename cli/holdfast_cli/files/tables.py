@@ -38,10 +38,10 @@ SEPARATOR_NAMES: Final = {",": "comma", ";": "semicolon", "\t": "tab", "|": "pip
 # Below the column names of a table for people.
 _RULE: Final = re.compile(r"([-+:=]{3,})?\Z")
 
-_TOTALS: Final = {b"total", b"totals", b"grand total", b"subtotal", b"sum", b"summe", b"gesamt"}
-_SPREADSHEET_ERRORS: Final = {"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!"}
+TOTALS: Final = {b"total", b"totals", b"grand total", b"subtotal", b"sum", b"summe", b"gesamt"}
+SPREADSHEET_ERRORS: Final = {"#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!"}
 _REMARKABLE: Final = BLANKS + "#=\\"
-_ROUNDED: Final = re.compile(r"\d[.,]\d+E\+\d\d\Z")
+ROUNDED: Final = re.compile(r"\d[.,]\d+E\+\d\d\Z")
 _VALUE_NAME: Final = re.compile(r"\W*val(ues?)?([\W_]*b(ase)?64)?\W*\Z", re.IGNORECASE)
 _THOUSANDS: Final = re.compile(r"\s*[0-9]{1,3}(\.[0-9]{3})+\s*\Z")
 
@@ -244,7 +244,7 @@ def _row(line: int, row: list[str], table: Table, remark: Remark) -> Row:
     columns = table.columns
     key = _key(line, row, columns, remark)
     value = _value(line, row, columns, remark)
-    if not value and key.lower() in _TOTALS:
+    if not value and key.lower() in TOTALS:
         raise RowError("a row of totals, not a key", repr(row[0])[:80])
     check_sizes(key, value)
     ttl_ms = _ttl_of(cell) if columns.ttl is not None and (cell := row[columns.ttl]) else None
@@ -291,7 +291,7 @@ def _remark_value(line: int, value: str, remark: Remark) -> None:
         remark(
             line, "the value begins or ends with blanks, which are kept", f"{value!r:.80}: blanks are kept"
         )
-    elif value in _SPREADSHEET_ERRORS:
+    elif value in SPREADSHEET_ERRORS:
         remark(line, "the value is an error of the spreadsheet", f"{value} is an error of the spreadsheet")
     else:
         _remark_export(line, value, remark)
@@ -299,7 +299,7 @@ def _remark_value(line: int, value: str, remark: Remark) -> None:
 
 def _remark_export(line: int, cell: str, remark: Remark) -> None:
     """Reports what a spreadsheet or a database may have written in place of the cell's text."""
-    if _ROUNDED.match(cell):
+    if ROUNDED.match(cell):
         likely = "a long number that a spreadsheet has rounded"
     elif cell.startswith('="'):
         likely = "a formula"

@@ -123,6 +123,7 @@ class TextLines:
         *,
         encoding: str | None = None,
         characters_max: int = LINE_CHARACTERS_MAX,
+        packing_max: int = _UNPACKED_PER_PACKED_MAX,
     ) -> None:
         """Reads nothing yet.
 
@@ -130,9 +131,10 @@ class TextLines:
             file: opened for reading bytes.
             encoding: of a file without a byte-order mark. Default: UTF-8.
             characters_max: in a line.
+            packing_max: to how many times its size a gzip file may unpack.
         """
         self._file = self._content = _Arriving(file)
-        self._characters_max = characters_max
+        self._characters_max, self._packing_max = characters_max, packing_max
         self._in_pieces = False
         self._lines = self._read()
         self._opened = False
@@ -201,7 +203,7 @@ class TextLines:
 
     def _unpack(self) -> None:
         if self._content is self._file and self._file.head(_MAGIC_BYTES_MIN).startswith(_GZIP):
-            self._content = _Arriving(_Unpacked(self._file))
+            self._content = _Arriving(_Unpacked(self._file, self._packing_max))
 
     def _open(self) -> None:
         if self._opened:
@@ -330,8 +332,8 @@ class _Arriving(io.RawIOBase):
 class _Unpacked(io.RawIOBase):
     """The content of a gzip file. It must not be a bomb: a small file that unpacks to endless repetition."""
 
-    def __init__(self, packed: _Arriving) -> None:
-        self._packed = packed
+    def __init__(self, packed: _Arriving, packing_max: int) -> None:
+        self._packed, self._packing_max = packed, packing_max
         self._gzip = gzip.GzipFile(fileobj=packed)
         self._size = 0
 
@@ -344,9 +346,9 @@ class _Unpacked(io.RawIOBase):
     def read(self, size: int = -1) -> bytes:
         data = self._gzip.read1(size)
         self._size += len(data)
-        if self._size > max(_UNPACKED_BYTES_EXEMPT, _UNPACKED_PER_PACKED_MAX * self._packed.bytes_read):
+        if self._size > max(_UNPACKED_BYTES_EXEMPT, self._packing_max * self._packed.bytes_read):
             raise TextFileError(
-                f"the gzip file unpacks to more than {_UNPACKED_PER_PACKED_MAX} times its size."
+                f"the gzip file unpacks to more than {self._packing_max} times its size."
                 " If that is right, unpack it with gunzip first"
             )
         return data

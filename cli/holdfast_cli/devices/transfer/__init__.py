@@ -1,0 +1,11 @@
+"""`holdfast device import` and `export`.
+
+`sources.py` opens files and folders. `formats.py` and `spreadsheets.py` turn their content into entries,
+`staging.py` checks and keeps all of them, and only then `importing.py` writes. `exporting.py` is the reverse.
+"""
+
+from __future__ import annotations
+
+from holdfast_cli.lazy import load_on_use
+
+load_on_use(__name__, "exporting", "importing", "spreadsheets")

@@ -1,0 +1,295 @@
+"""Recognises the JSON of AWS IoT, Azure IoT Hub, Eclipse Ditto and Holdfast, and takes the devices from it.
+
+Invariant: only the parts that are named here are taken, so keys and certificates never are. Every other part
+that holds something is reported by its name.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, Final
+
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.patches import Json
+
+from holdfast_cli.devices.transfer.entries import Entry, Remark, labels_of, object_at, shown
+from holdfast_cli.files.problems import RowError
+
+PAGE: Final = re.compile(
+    r'\{\s*(?:"(?:nextToken|cursor|nextPageOffset)"\s*:\s*(?:"[^"]*"|[-\w]+)\s*,\s*)*"(?:things|items)"\s*:\s*\['
+)
+"""The beginning of the results of a search in AWS or Ditto."""
+
+_SECTIONS: Final = ("desired", "reported")
+_NAMES: Final = ("thingName", "thing_name", "thing", "device", "deviceId", "name", "id")
+_TOPIC: Final = re.compile(r"\$aws/things/([^/]+)/shadow(?:/name/([^/]+))?/(get/accepted|update/documents)")
+_DOUBLE_DIGITS: Final = 15
+
+# What is taken, and what only describes the answer, the connection or the copy that was read.
+_OF_SHADOWS: Final = frozenset(
+    ("state", "metadata", "version", "timestamp", "clientToken", "hasDelta", "delta", "previous", "current")
+).union(_NAMES, _SECTIONS, ("shadow", "payload", "shadowName", "topic", "attributes", "thingId", "thingArn"))
+_OF_REGISTRY: Final = frozenset(
+    "thingName thingId thingArn thingTypeName thingGroupNames billingGroupName defaultClientId"  # noqa: SIM905
+    " attributes connectivity deviceDefender shadow version".split()
+)
+_OF_TWINS: Final = frozenset(
+    "deviceId id moduleId tags properties desired reported version etag eTag twinETag deviceEtag status"  # noqa: SIM905
+    " statusReason statusUpdateTime connectionState lastActivityTime cloudToDeviceMessageCount importMode"
+    " authenticationType".split()
+)
+_OF_THINGS: Final = frozenset(
+    ("thingId", "attributes", "features", "_revision", "_modified", "_created", "_namespace")
+)
+_OF_OURS: Final = frozenset(
+    "device desired reported labels version times stamps delta revisions created_ms heard_ms point".split()  # noqa: SIM905
+)
+
+
+class Formats:
+    """Reads the JSON values of all files of an import.
+
+    Attributes:
+        decoder: refuses a name that is given twice, and reports numbers that lose digits.
+    """
+
+    def __init__(self, remark: Remark) -> None:
+        self._remark = remark
+        self._pages_go_on: set[bool] = set()
+        self._has_rounded = False
+        self.decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_float=self._float)
+
+    @property
+    def lacks_last_page(self) -> bool:
+        """Whether each page of a search has named a further one."""
+        return self._pages_go_on == {True}
+
+    def entries(self, value: Any, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+        """The devices in one value. Raises RowError.
+
+        name_of_file: names a shadow that has no name of its own, or raises RowError.
+        """
+        if type(value) is not dict:
+            raise RowError("a device must be a JSON object", f"not {shown(value)}")
+        keys = value.keys()
+        if keys & {"things", "items"} and not keys & {*_NAMES, "thingId"}:
+            yield from self._page(value, name_of_file)
+        elif keys & {"shadow", "thingName", "current", "payload"} or type(value.get("state")) is dict:
+            yield from self._shadows(value, name_of_file)
+        elif "thingId" in keys:
+            yield self._thing(value)
+        elif "deviceId" in keys or ("id" in keys and keys & {"properties", "tags", "authentication", "eTag"}):
+            yield self._twin(value)
+        elif "device" in keys and keys & {*_SECTIONS, "labels"}:
+            yield self._ours(value)
+        elif value and all(type(each) is dict and type(each.get("state")) is dict for each in value.values()):
+            things = [{"thingName": name, "shadow": shadow} for name, shadow in value.items()]
+            yield from (entry for thing in things for entry in self._shadows(thing, name_of_file))
+        elif keys & {*_SECTIONS}:  # only the state of a shadow
+            yield from self._shadows(value, name_of_file)
+        else:
+            raise _unknown(value)
+        if self._has_rounded:
+            self._has_rounded = False
+            self._remark("rounded: numbers with more digits than a double has")
+
+    def _page(self, page: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+        goes_on = page.get("nextToken") or page.get("cursor") or page.get("nextPageOffset", -1) != -1
+        self._pages_go_on.add(bool(goes_on))
+        rows = page.get("things") or page.get("items") or []
+        if type(rows) is not list:
+            raise RowError("the results of a search must be an array")
+        for row in rows:
+            yield from self.entries(row, name_of_file)
+
+    def _float(self, text: str) -> float:
+        number = float(text)
+        may_round = len(text) > _DOUBLE_DIGITS or (not number and text.strip("-0."))
+        if may_round and (not number or Decimal(text) != Decimal(repr(number))):
+            self._has_rounded = True
+        return number
+
+    def _leave_out(self, value: Json, known: Iterable[str]) -> None:
+        for name in sorted(value.keys() - known):
+            if _holds_something(value[name]):
+                self._remark(f"left out: {patches.printable(name[:60])}")
+
+    # ---- AWS ----
+
+    def _shadows(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+        """Of get-thing-shadow, a message of update/documents, or a thing in the fleet index."""
+        self._leave_out(value, _OF_SHADOWS)
+        name, labels = _name_of_shadow(value) or name_of_file(), labels_of(object_at(value, "attributes"))
+        shadow = value.get("shadow") or value.get("payload") or value
+        if type(shadow) is str:
+            try:
+                shadow = self.decoder.decode(shadow)
+            except json.JSONDecodeError as problem:
+                raise RowError(f"the shadow of {shown(name)} is not JSON", str(problem)) from None
+        if type(shadow) is not dict:
+            raise RowError(f"the shadow of {shown(name)} must be a JSON object", f"not {shown(shadow)}")
+        named = object_at(shadow, "name") if shadow is not value and "state" not in shadow else {}
+        if "current" in shadow:
+            shadow = object_at(shadow, "current")
+        if shadow.keys() & {"state", *_SECTIONS} or (shadow is not value and "version" in shadow):
+            yield _shadow(name, shadow, labels)
+        elif shadow.keys() - (_OF_REGISTRY if shadow is value else ("name", "hasDelta")):
+            raise _unknown(shadow)
+        elif not named:
+            self._remark("things without a shadow get an empty document")
+            yield Entry("AWS thing", name, {}, {}, labels)
+        for each in named:
+            yield _shadow(f"{name}/{each}", object_at(named, each), labels)
+
+    # ---- Azure ----
+
+    def _twin(self, twin: Json) -> Entry:
+        """Of a twin, a query that selects parts of one, or a line of the export job."""
+        name = twin.get("deviceId", twin.get("id"))
+        if str(twin.get("importMode")).lower().startswith("delete"):
+            raise RowError(f"{shown(name)} has the importMode delete, but an import deletes nothing")
+        if not twin.keys() & {"properties", "tags", "status", "authentication", *_SECTIONS}:
+            raise RowError(f"{shown(name)} has neither properties nor tags", "query with select *")
+        self._leave_out(twin, _OF_TWINS)
+        if str(twin.get("status")).lower() == "disabled":
+            self._remark("disabled in Azure, and imported all the same: give them no credentials")
+        if twin.get("moduleId") and type(name) is str:
+            name = f"{name}/{twin['moduleId']}"
+        tags = {tag: value for tag, value in object_at(twin, "tags").items() if tag != "$etag"}
+        entry = Entry("Azure twin", name, {}, {}, labels_of(tags))
+        properties, versions = object_at(twin, "properties"), [twin.get("version")]
+        self._leave_out(properties, _SECTIONS)
+        for section in _SECTIONS:
+            given = object_at(properties or twin, section)
+            values = {
+                key: value for key, value in given.items() if key not in ("$metadata", "$version", "$etag")
+            }
+            setattr(entry, section, values)
+            entry.times[section] = _times(values, given.get("$metadata"), _azure_time)
+            versions.append(given.get("$version"))
+        # Firmware may compare any of the three, so the highest is kept. One that is no number gets refused.
+        known = [each for each in versions if each is not None]
+        entry.version = max(known, key=lambda each: each if type(each) is int else 2**64, default=None)
+        return entry
+
+    # ---- Ditto ----
+
+    def _thing(self, thing: Json) -> Entry:
+        self._leave_out(thing, _OF_THINGS)
+        labels = labels_of(object_at(thing, "attributes"))
+        entry = Entry("Ditto thing", thing["thingId"], {}, {}, labels, thing.get("_revision"))
+        features = object_at(thing, "features")
+        for name in features:
+            self._leave_out(feature := object_at(features, name), ("properties", "desiredProperties"))
+            if values := object_at(feature, "desiredProperties"):
+                entry.desired[name] = values
+            if values := object_at(feature, "properties"):
+                entry.reported[name] = values
+        if modified_ms := _iso_ms(thing.get("_modified")):
+            entry.times = {section: {"": modified_ms} for section in (*_SECTIONS, "labels")}
+        return entry
+
+    # ---- Holdfast ----
+
+    def _ours(self, value: Json) -> Entry:
+        """Of `device export`, or `device list` or `show` with -o json."""
+        self._leave_out(value, _OF_OURS)
+        desired, reported, labels = (object_at(value, section) for section in (*_SECTIONS, "labels"))
+        entry = Entry("Holdfast device", value["device"], desired, reported, labels, value.get("version"))
+        for section in (*_SECTIONS, "labels"):
+            stamps = object_at(object_at(value, "stamps"), section)
+            times = {path: object_at(stamps, path).get("time_ms") for path in stamps}
+            entry.times[section] = object_at(object_at(value, "times"), section) or times  # type: ignore[assignment]
+        return entry
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> Json:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        seen: set[str] = set()
+        for name, _ in pairs:
+            if name in seen:
+                raise RowError(f"an object has the field {shown(name)} twice")
+            seen.add(name)
+    return found
+
+
+def _holds_something(value: Any) -> bool:
+    return any(map(_holds_something, value.values())) if type(value) is dict else value not in (None, "", [])
+
+
+def _unknown(value: Json) -> RowError:
+    if said := value.get("message") or value.get("Message"):
+        return RowError("this is an error message, not a device", shown(said))
+    return RowError(
+        f"an object with the fields {shown([*value])} is no device",
+        "an AWS shadow has state, an Azure twin deviceId, a Ditto thing thingId, and ours device and desired",
+    )
+
+
+def _name_of_shadow(value: Json) -> Any:
+    """THING, or THING/SHADOW for a named shadow. None: the value does not tell."""
+    name, shadow = next((value[key] for key in _NAMES if key in value), None), value.get("shadowName")
+    if str(value.get("topic")).startswith("$aws/things/"):
+        if not (topic := _TOPIC.fullmatch(value["topic"])):
+            raise RowError(
+                f"a message of {shown(value['topic'])} has no whole shadow", "take update/documents"
+            )
+        name, shadow = topic[1], topic[2]
+    if shadow and type(name) is not str:
+        raise RowError(f"the shadow {shown(shadow)} has no thingName")
+    return f"{name}/{shadow}" if shadow else name
+
+
+def _shadow(name: Any, shadow: Json, labels: Json) -> Entry:
+    state = object_at(shadow, "state") if "state" in shadow else shadow
+    if state is not shadow and (others := state.keys() - {*_SECTIONS, "delta"}):
+        raise RowError(
+            f"state has {shown(sorted(others))} in place of desired and reported",
+            "a message of update/delta is no whole shadow",
+        )
+    desired, reported = object_at(state, "desired"), object_at(state, "reported")
+    metadata = object_at(shadow, "metadata")
+    times = {
+        "desired": _times(desired, metadata.get("desired"), _aws_time),
+        "reported": _times(reported, metadata.get("reported"), _aws_time),
+    }
+    return Entry("AWS shadow", name, desired, reported, labels, shadow.get("version"), times)
+
+
+def _times(values: Json, metadata: Any, time_of: Callable[[Any], int], above: str = "") -> dict[str, int]:
+    """The time of each field, from metadata that have the shape of the values."""
+    found: dict[str, int] = {}
+    for name, value in values.items() if type(metadata) is dict else ():
+        path = f"{above}/{name.replace('~', '~0').replace('/', '~1')}"
+        if type(value) is dict and value:
+            found |= _times(value, metadata.get(name), time_of, path)
+        elif time_ms := time_of(metadata.get(name)):
+            found[path] = time_ms
+    return found
+
+
+def _aws_time(metadata: Any) -> int:
+    """An array has a time for each value in it. 0: there is none."""
+    if type(metadata) is dict:
+        if type(seconds := metadata.get("timestamp")) is int:
+            return 1000 * seconds
+        metadata = list(metadata.values())
+    return max(map(_aws_time, metadata), default=0) if type(metadata) is list else 0
+
+
+def _azure_time(metadata: Any) -> int:
+    return _iso_ms(metadata.get("$lastUpdated")) if type(metadata) is dict else 0
+
+
+def _iso_ms(text: Any) -> int:
+    """0: it is no time, or the year 1, by which Azure says never."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except (TypeError, ValueError):
+        return 0
+    return max(0, round(1000 * moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))

@@ -1,0 +1,176 @@
+"""Finds the files of an import, and reads each as JSON or as a table, by its content and not by its name."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from holdfast._shared.documents import patches
+from holdfast._shared.text_files import TextFileError, TextLines, undecoded
+
+from holdfast_cli.devices.transfer.entries import Entry, Remark, shown
+from holdfast_cli.devices.transfer.formats import PAGE, Formats
+from holdfast_cli.devices.transfer.spreadsheets import Spreadsheet, TableOptions
+from holdfast_cli.files import json_rows, layout
+from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.rows import BLANKS, BadRow
+
+STDIN: Final = "-"
+_PACKING_MAX: Final = 2000  # beyond what deflate reaches: the documents of a fleet are nearly the same
+_BLOCK_CHARACTERS: Final = 64 << 10
+_FIRST_BLOCK_PAUSE_S: Final = 3600.0  # nothing is written before the end, so there is no hurry
+_JSON_BEGINS: Final = re.compile(r"\s*[\[{]")
+_ENDINGS: Final = re.compile(r"(\.shadow)?(\.(json|jsonl|ndjson|txt|csv|tsv))?(\.gz)?\Z", re.IGNORECASE)
+_ENDINGS_TEXT: Final = ".json, .jsonl, .ndjson, .txt, .csv, .tsv or .gz"
+_THING_NAME: Final = re.compile(r"[\w:-]+(/[\w:-]+)?", re.ASCII)
+
+
+class Mistake(NamedTuple):
+    """What is wrong with a file, or with a device in it."""
+
+    text: str
+
+
+class Sources:
+    """The files, folders and standard input of one import.
+
+    Attributes:
+        place: of what was read last, for messages.
+        bytes_read: of all files.
+    """
+
+    def __init__(
+        self, paths: Sequence[str], encoding: str | None, table: TableOptions, remark: Remark
+    ) -> None:
+        self._paths, self._encoding, self._table, self._remark = paths, encoding, table, remark
+        self._formats = Formats(remark)
+        self.place = ""
+        self.bytes_read = 0
+
+    def size(self) -> int | None:
+        """The bytes of all files. None: there is a pipe or a folder among them."""
+        paths = [Path(path) for path in self._paths]
+        return sum(path.stat().st_size for path in paths) if all(map(Path.is_file, paths)) else None
+
+    def __iter__(self) -> Iterator[Entry | Mistake]:
+        for given in self._paths:
+            is_folder, file = given != STDIN and Path(given).is_dir(), ""
+            for file, is_nested in self._files_in(given) if is_folder else [(given, False)]:
+                self.place = shown_file = "standard input" if file == STDIN else patches.printable(file)
+                try:
+                    with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as opened:
+                        yield from self._read(opened, _ShadowName(file, is_nested, self._remark))
+                except (FileError, TextFileError, OSError) as problem:
+                    self.place = shown_file
+                    yield Mistake(getattr(problem, "strerror", None) or str(problem))
+            if not file:
+                self.place = patches.printable(given)
+                yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
+        if self._formats.lacks_last_page:
+            self._remark("incomplete: each page of the search names a further one, so the last is missing")
+
+    def _files_in(self, folder: str, *, is_nested: bool = False) -> Iterator[tuple[str, bool]]:
+        for name in sorted(os.listdir(folder)):  # noqa: PTH208 - a Path for each of 100,000 files takes 30 MB
+            path = Path(folder, name)
+            self.place = patches.printable(str(path))
+            if name.startswith("."):
+                self._remark("left out: hidden files")
+            elif path.is_dir() and not path.is_symlink():
+                yield from self._files_in(str(path), is_nested=True)
+            elif path.is_file() and (_stem(name) != name or "." not in name):
+                yield str(path), is_nested
+            else:
+                self._remark(f"left out: files that do not end with {_ENDINGS_TEXT}")
+
+    def _read(self, file: BinaryIO, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
+        lines = TextLines(file, encoding=self._encoding, packing_max=_PACKING_MAX)
+        block = lines.first_block(_FIRST_BLOCK_PAUSE_S, _JSON_BEGINS)
+        first = next((line.strip(BLANKS) for line in block if line.strip(BLANKS)), "")
+        if not first:
+            raise FileError("it is empty: has the export failed?")
+        before = self.bytes_read
+        for item in (
+            self._of_json(lines, shadow_name) if layout.is_json(first) else self._of_table(lines, block)
+        ):
+            self.bytes_read = before + lines.bytes_read
+            yield item
+
+    def _of_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
+        shown_file = self.place
+        for found in Spreadsheet(block, self._table, self._remark).entries(_checked(lines)):
+            self.place = f"{shown_file}: line {found[0]}"
+            yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
+
+    def _of_json(self, lines: TextLines, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
+        shown_file, line_before = self.place, 0
+        lines.read_in_pieces()
+        values = json_rows.across_lines(_blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
+        for number, found in enumerate(values, 1):
+            self.place = f"{shown_file}: line {found[0]}" + f", entry {number}" * (found[0] == line_before)
+            line_before = found[0]
+            if isinstance(found, BadRow):
+                yield Mistake(found.problem)
+                return  # what follows a mistake in the syntax cannot be trusted
+            try:
+                yield from self._formats.entries(found[1], shadow_name.take)
+            except RowError as problem:
+                yield Mistake(str(problem))
+            except RecursionError:
+                yield Mistake(f"it has more than {patches.LEVELS_MAX} levels")
+
+
+class _ShadowName:
+    """What get-thing-shadow writes does not name its thing, so the file does."""
+
+    def __init__(self, file: str, is_nested: bool, remark: Remark) -> None:
+        self._file, self._is_nested, self._remark = file, is_nested, remark
+        self._is_taken = False
+
+    def take(self) -> str:
+        """Raises RowError."""
+        path = Path(self._file)
+        if self._is_taken or self._file in (STDIN, "/dev/stdin") or not path.is_file():
+            raise RowError(
+                "the shadow does not name its thing",
+                "add thingName, or save each in a file called THING.json",
+            )
+        self._is_taken, name = True, _stem(path.name)
+        if self._is_nested:
+            thing = path.parent.name
+            if not (path.parent.parent / (thing + path.name.removeprefix(name))).is_file():
+                raise RowError(
+                    f"this may be the thing {shown(name)}, or a named shadow of {shown(thing)}",
+                    "import its folder directly for the first, or add thingName and shadowName",
+                )
+            name = f"{thing}/{name}"
+        if not _THING_NAME.fullmatch(name):
+            self._remark("named after a file whose name AWS would not allow for a thing")
+        return name
+
+
+def _stem(name: str) -> str:
+    return _ENDINGS.sub("", name, count=1)
+
+
+def _checked(lines: TextLines) -> Iterator[str]:
+    for line in lines:
+        if not line.isascii() and (problem := undecoded(line, lines.encoding)):
+            raise FileError(f"line {max(1, lines.line)}: {problem}, or name its code page with --encoding")
+        yield line
+
+
+def _blocks(pieces: Iterable[str]) -> Iterator[str]:
+    """Joins the short lines of indented JSON, which would be slow to parse one by one."""
+    waiting: list[str] = []
+    size = 0
+    for piece in pieces:
+        waiting.append(piece)
+        if (size := size + len(piece)) >= _BLOCK_CHARACTERS:
+            yield "".join(waiting)
+            waiting, size = [], 0
+    yield "".join(waiting)
