@@ -105,7 +105,7 @@ STOPS_AT = {
     ),
     "click": ("holdfast_cli", "holdfast_cli.*", "holdfast_chaos.cli"),
     "rich": ("holdfast_cli", "holdfast_cli.*"),
-    "jsonschema_rs": ("holdfast._shared.documents.schema",),
+    "jsonschema_rs": ("holdfast._shared.documents.schema.checking",),
     "msgspec": (
         "holdfast_worker.*",
         "holdfast_cli.jobs.*",

@@ -8,7 +8,7 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from holdfast._shared.documents import methods
+from holdfast._shared.documents import methods, schema
 from holdfast._shared.documents.home import Home
 from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
@@ -149,6 +149,8 @@ class ClusterStore:
         now, (until, text) = self._context.now(), self._schemas.get(self._namespace, (0.0, ""))
         if now >= until:
             text = (await methods.get_schema(self)).schema
+            if text:
+                await schema.prepare(text)
             self._schemas[self._namespace] = now + SCHEMA_VALID_S, text
         return text
 

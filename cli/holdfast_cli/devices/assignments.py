@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+from contextlib import suppress
 from decimal import Decimal
 from functools import reduce
 from operator import getitem
@@ -17,6 +18,8 @@ from holdfast._shared.text_files import TextFileError, read_text
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
+from holdfast_cli.data.json_document import JsonError, read_json
+from holdfast_cli.files.problems import cause_of
 
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 
@@ -25,7 +28,12 @@ def path_of(text: str) -> patches.Path:
     """A JSON Pointer, whose first slash may be left out."""
     if not text:
         raise click.UsageError("a path is empty: write it as mode or net/mtu")
-    return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.removeprefix("/").split("/"))
+    return patches.path_of("/" + text.removeprefix("/"))
+
+
+def are_assignments(words: tuple[str, ...]) -> bool:
+    """Whether these are PATH=VALUE..., and not one JSON text."""
+    return len(words) != 1 or not re.match(r"\s*(\{|\[\s*\{)", words[0])
 
 
 def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches.Json | None:
@@ -34,8 +42,12 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
         if words:
             raise click.UsageError("give PATH=VALUE or --file, not both")
         return _unwrapped(file, of_file(file, section), section)
-    if len(words) == 1 and words[0].lstrip().startswith("{"):
-        return _parsed(words[0], section)
+    if not are_assignments(words):
+        return _document(words[0], section)
+    return _assigned(words, section) or None
+
+
+def _assigned(words: tuple[str, ...], section: str) -> patches.Json:
     patch: patches.Json = {}
     paths = sorted(path_of(word.partition("=")[0]) for word in words)
     for above, below in zip(paths, paths[1:], strict=False):  # noqa: RUF007
@@ -51,8 +63,10 @@ def patch_of(words: tuple[str, ...], file: Path | None, section: str) -> patches
             )
         if text == "null" and len(path_of(path)) > 1:  # as a patch, it would put objects above it
             raise click.UsageError(f"delete {path!r} with `holdfast device unset`, or give the patch as JSON")
+        if re.match(r'=|[^,{\["]*,[\w/.-]+=', text):
+            note(f"warning: all of {text[:60]!r} is the value of {path!r}: give each setting as its own word")
         patches.put(patch, path_of(path), _value(section, path_of(path), text))
-    return patch or None
+    return patch
 
 
 def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
@@ -63,11 +77,6 @@ def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
             note(f"the labels in {file} are not copied: set them with --label")
     elif found.keys() == {"patch", "point", "full"}:
         inner = found["patch"]
-    elif any(isinstance(found.get(name), dict) for name in ("desired", "reported")):
-        raise click.UsageError(
-            f"{file} seems to hold a whole document: give only the content of `{section}`. To set a field of"
-            " such a name, give the JSON as an argument"
-        )
     else:
         return found
     if not isinstance(inner, dict):
@@ -85,7 +94,8 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
     try:
         json.loads(text)
     except (ValueError, RecursionError) as problem:
-        raise click.UsageError(f"{path}: is not JSON ({problem}); put text in double quotes") from None
+        cause = cause_of(problem) if isinstance(problem, json.JSONDecodeError) else problem
+        raise click.UsageError(f"{path}: is not JSON ({cause}); put text in double quotes") from None
     nested = "".join(f"{{{json.dumps(name)}:" for name in names) + text + "}" * len(names)
     value = reduce(
         getitem, names, cast("Any", _parsed(nested, section))
@@ -95,6 +105,7 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
         f"{Decimal(str(value)):f}",
     }:  # perhaps a version or a serial number
         raise click.UsageError(f"{path}: {text} would become {value}: write that, or '\"{text}\"' for text")
+    _warn_of_rounding(text)
     return value
 
 
@@ -107,9 +118,33 @@ def labels_of(pairs: tuple[tuple[str, str], ...]) -> dict[str, str]:
 def of_file(file: Path, section: str) -> patches.Json:
     """The JSON object in a file; -: stdin."""
     try:
-        return _parsed(read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20), section)
+        text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20)
+        return _document(text, section)
     except (TextFileError, click.UsageError) as problem:
         raise click.UsageError(f"{file}: {problem}") from None
+
+
+def _document(text: str, section: str) -> patches.Json:
+    try:
+        found = read_json(text)
+    except JsonError as problem:
+        raise click.UsageError(str(problem)) from None
+    if isinstance(found, list) and found and isinstance(found[0], dict) and found[0].keys() >= {"op", "path"}:
+        raise click.UsageError('this is a JSON Patch: give PATH=VALUE, or a merge patch such as {"mode": 1}')
+    document = _parsed(text, section)
+    _warn_of_rounding(text)
+    return document
+
+
+def _warn_of_rounding(text: str) -> None:
+    numbers: list[str] = []
+    json.loads(text, parse_float=numbers.append)
+    for number in numbers:
+        with suppress(ArithmeticError):  # Decimal has a limit for exponents too
+            if Decimal(number) == Decimal(str(float(number))):
+                continue
+        note(f"warning: {number[:60]} becomes {float(number)}, a double; in quotes it would keep its digits")
+        return
 
 
 def _parsed(text: str, section: str) -> patches.Json:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from holdfast._shared.documents import patches
-from holdfast.errors import ConditionFailedError
+from holdfast.errors import ConditionFailedError, PermissionDeniedError
 
 from holdfast_cli.access.calls import Fields, ask, print_rows, time_text
 from holdfast_cli.commands import (
+    EXIT_REFUSED,
     CommandError,
     Function,
     Options,
@@ -23,17 +25,21 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
-from holdfast_cli.devices import assignments, changes, finding, showing
+from holdfast_cli.devices import assignments, changes, finding, habits, showing
 from holdfast_cli.devices.transfer import command as transfer
 from holdfast_cli.output import print_json, print_table
 from holdfast_cli.parameters import LABEL
 
 if TYPE_CHECKING:
-    from holdfast.devices import Devices
+    from holdfast.devices import Changes, Device, Devices, Updated
 
 T = TypeVar("T")
 
+LINE_CHARS_MAX = 1000
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
+_NEEDS_UPGRADE = (
+    "--replace-path, --resend and --if-version need a finished upgrade: `holdfast cluster upgrade` tells how"
+)
 
 EXAMPLES = """
 # Once: a namespace that never evicts
@@ -46,7 +52,9 @@ $ holdfast device show lamp-17 -n fleet
 _EXAMPLES = {
     "show": "# Each field, desired and reported\n$ holdfast device show lamp-17 -n fleet",
     "set": "# Two settings and a label\n"
-    "$ holdfast device set lamp-17 mode=eco net/mtu=1400 --label site=oslo -n fleet",
+    "$ holdfast device set lamp-17 mode=eco net/mtu=1400 --label site=oslo -n fleet\n\n"
+    "# An object without its earlier fields\n"
+    """$ holdfast device set lamp-17 'wifi={"ssid":"guest"}' --replace-path wifi -n fleet""",
     "unset": "# Delete a setting\n$ holdfast device unset lamp-17 net/mtu -n fleet",
     "sync": "# Report as the device would, and get its settings\n"
     "$ holdfast device sync lamp-17 mode=eco -n fleet",
@@ -81,12 +89,6 @@ def _in_namespace(function: Any) -> Any:
     return cluster_options(namespace_option(function))
 
 
-def _not_a_setting(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:
-    if "=" in name.rstrip("="):
-        raise click.BadParameter(f"{name!r} looks like a setting: name the device first")
-    return name
-
-
 def _patch_options(function: Function) -> Function:
     function = click.option("--replace", is_flag=True, help="Delete the other fields of each given section.")(
         function
@@ -94,13 +96,17 @@ def _patch_options(function: Function) -> Function:
     function = click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")(
         function
     )
-    return click.argument("device", callback=_not_a_setting)(
-        click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)(function)
-    )
+    function = click.option(
+        "--literal", is_flag=True, help="Take new names as they are, even net.mtu, lamp-* or desired."
+    )(function)
+    return click.argument("device")(click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)(function))
 
 
 _if_revision = click.option(
     "--if-revision", type=click.IntRange(0, 2**63 - 1), help="Only if the section still has this revision."
+)
+_if_version = click.option(
+    "--if-version", type=click.IntRange(0, 2**31 - 1), help="Only if the document still has this version."
 )
 
 
@@ -112,15 +118,59 @@ def _ask(
 
 def _existing(found: T | None, device: str, namespace: str) -> T:
     if not found:
-        raise CommandError(f"namespace {namespace} has no device {device!r}")
+        advice = "; a name is no pattern or list: `holdfast device list --prefix` finds devices"
+        raise CommandError(
+            f"namespace {namespace} has no device {device!r}" + advice * habits.is_like_several(device)
+        )
     return found
 
 
-def _done(options: Options, device: str, revision: int, patch: object) -> None:
+async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
+    """The document that is about to be patched, and whether the device is known to be new."""
+    found, is_new = None, False
+    with suppress(PermissionDeniedError):  # the right to write is enough
+        found = await devices.get(device)
+        is_new = found is None
+    if found is None and not literal:
+        await habits.check_new_device(devices, device)
+    return found, is_new
+
+
+def _done(options: Options, device: str, done: Updated, *, is_new: bool = False) -> None:
+    """Prints what an update has done. is_new: for an answer that does not tell."""
+    created = done.created or (is_new and done.changed is None)
+    if created:
+        note(f"device {device!r} is created")
     if options.is_json:
-        print_json({"device": device, "revision": revision})
+        found = {"version": done.version, "created": created, "changed": done.changed, "resent": done.resent}
+        print_json({"device": device, "revision": int(done), **found})
+    elif done.changed is None:
+        click.echo(f"revision {done}: applied, but the node has not told whether anything has changed")
     else:
-        click.echo(f"revision {revision}: {showing.cell(patch)}")
+        titled = {
+            "": done.changed.get("desired"),
+            "labels ": done.changed.get("labels"),
+            "sent again ": done.resent,
+        }
+        parts = [
+            title + showing.cut(patches.dumps(patch), LINE_CHARS_MAX)
+            for title, patch in titled.items()
+            if patch
+        ]
+        click.echo(f"revision {done}: {', '.join(parts) or 'nothing has changed'}")
+
+
+def _note_merged(words: tuple[str, ...], patch: Fields, before: Fields, replaced: list[patches.Path]) -> None:
+    """PATH={...} reads as if it set the object, so this names the fields that stay."""
+    kept = patches.fields(patches.merged(before, patch)).keys() - patches.fields(patch).keys()
+    for word in words if assignments.are_assignments(words) else ():
+        path = assignments.path_of(word.partition("=")[0])
+        names = sorted(patches.where(each) for each in kept if each[: len(path)] == path)
+        if names and not any(path[: len(each)] == each for each in replaced):
+            note(
+                f"objects are merged, which keeps {showing.cut(', '.join(names), LINE_CHARS_MAX)}; to set"
+                f" the whole object, add --replace-path {habits.quoted(path)}"
+            )
 
 
 @click.argument("device")
@@ -141,6 +191,8 @@ def show(options: Options, device: str, namespace: str) -> None:
     click.echo(
         f"last heard: {time_text(found.heard_ms or 0) or 'never'}\nlabels: {showing.labels(found) or '-'}"
     )
+    if found.version:
+        click.echo(f"version: {found.version}")
     click.echo(
         "revisions: " + ", ".join(f"{name} {getattr(found, name).revision}" for name in showing.SECTIONS)
     )
@@ -159,31 +211,57 @@ def show(options: Options, device: str, namespace: str) -> None:
 
 
 @_patch_options
+@click.option(
+    "--replace-path", "paths", metavar="PATH", multiple=True,
+    help="Delete the other fields of this object only. May be repeated.",
+)  # fmt: skip
+@click.option("--resend", is_flag=True, help="Send the device also the given values that do not change.")
 @click.option("--label", "labels", type=LABEL, multiple=True, help="Set a label. May be repeated.")
 @_if_revision
+@_if_version
 @wait_option
 @_in_namespace
 def set_fields(
-    options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
-    labels: tuple[tuple[str, str], ...], if_revision: int | None, wait: bool, namespace: str,
+    options: Options, device: str, words: tuple[str, ...], file: Path | None, literal: bool, replace: bool,
+    paths: tuple[str, ...], labels: tuple[tuple[str, str], ...], wait: bool, namespace: str, **given: Any,
 ) -> None:  # fmt: skip
-    """Changes desired settings and labels, all or none.
+    """Changes desired settings and labels, all or none, and prints what has changed.
 
     PATH is a name, or names with / between them. VALUE is JSON, or else text: 30 is a number, and '"30"' is
-    text. One JSON object may stand for all of them.
+    text. One JSON object may stand for all of them. An object is merged with the stored one.
     """
-    patch = assignments.patch_of(words, file, "desired")
-    if patch is None and not labels:
-        raise click.UsageError("give PATH=VALUE, --file or --label")
-    given: Fields = {
-        "labels": assignments.labels_of(labels) or None,
-        "replace": replace,
-        "if_revision": if_revision,
-    }
-    revision = _ask(options, namespace, lambda devices: devices.update(device, patch, **given), writes=True)
+    typed = assignments.patch_of(words, file, "desired")
+    if typed is None and (paths or given["resend"] or not labels):
+        raise click.UsageError("give PATH=VALUE or --file" + ", or --label" * (not labels))
+    if replace and paths:
+        raise click.UsageError("give --replace or --replace-path, not both")
+    replaced = [assignments.path_of(path) for path in paths]
+    given["replace"] = ["desired" + patches.pointer(path) for path in replaced] or replace
+    given["labels"] = assignments.labels_of(labels) or None
+
+    async def work(devices: Devices) -> tuple[Updated, bool]:
+        found, is_new = await _before(devices, device, literal=literal)
+        if found and not found.version and (paths or given["resend"] or given["if_version"] is not None):
+            raise CommandError(_NEEDS_UPGRADE, EXIT_REFUSED)  # an older node would ignore them
+        before: Fields = found.desired if found else {}
+        patch = _meant(typed, words, before, literal=literal)
+        done = await devices.update(device, patch, **given)
+        if patch and not replace:
+            _note_merged(words, patch, before, replaced)
+        return done, is_new
+
+    done, is_new = _ask(options, namespace, work, writes=True)
     if wait:
-        ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, revision))
-    _done(options, device, revision, dict(labels) if patch is None else patch)
+        ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, int(done)))
+    _done(options, device, done, is_new=is_new)
+    if typed and done.changed == {} and not done.resent and not given["resend"]:
+        note("nothing is sent to the device; --resend sends the values again")
+
+
+def _meant(patch: Fields | None, words: tuple[str, ...], before: Fields, *, literal: bool) -> Fields | None:
+    if patch is None or literal:
+        return patch
+    return habits.checked_patch(patch, before, is_typed=bool(words) and assignments.are_assignments(words))
 
 
 @click.argument("device")
@@ -204,20 +282,20 @@ def unset(
         raise click.UsageError("give a PATH or --label")
     wanted: Fields = {"desired": {*map(assignments.path_of, paths)}, "labels": {(name,) for name in labels}}
 
-    async def work(devices: Devices, attempts: int = 10) -> tuple[int, Fields]:
+    async def work(devices: Devices, attempts: int = 10) -> Updated:
         found = _existing(await devices.get(device), device, namespace)
         given: Fields = {name: _deleting(getattr(found, name), each) for name, each in wanted.items() if each}
         seen = max(getattr(found, name).revision for name in given)
         try:
             return await devices.update(
                 device, **given, if_revision=seen if if_revision is None else if_revision
-            ), given
+            )
         except ConditionFailedError:
             if if_revision is not None or not attempts:
                 raise
             return await work(devices, attempts - 1)
 
-    _done(options, device, *_ask(options, namespace, work, writes=True))
+    _done(options, device, _ask(options, namespace, work, writes=True))
 
 
 def _deleting(values: patches.Json, paths: set[Any]) -> patches.Json:
@@ -226,6 +304,8 @@ def _deleting(values: patches.Json, paths: set[Any]) -> patches.Json:
     patch: patches.Json = {}
     for path in sorted(paths):
         if path not in present:
+            if advice := habits.right_spelling(path, values):
+                raise click.UsageError(f"{habits.quoted(path)} is not set: {advice}")
             note(f"{patches.where(path)} is not set")
         elif not any(path[:depth] in paths for depth in range(len(path))):
             patches.put(patch, path, None)
@@ -236,7 +316,7 @@ def _deleting(values: patches.Json, paths: set[Any]) -> patches.Json:
 @click.option("--since", metavar="POINT", help="The point of the sync before. Default: get all settings.")
 @_in_namespace
 def sync(
-    options: Options, device: str, words: tuple[str, ...], file: Path | None, replace: bool,
+    options: Options, device: str, words: tuple[str, ...], file: Path | None, literal: bool, replace: bool,
     since: str | None, namespace: str,
 ) -> None:  # fmt: skip
     """Acts as the device: reports, and prints what it has missed.
@@ -244,9 +324,16 @@ def sync(
     The report is written as for `set`. The device counts as heard.
     """
     report = assignments.patch_of(words, file, "reported")
-    found = _ask(
-        options, namespace, lambda devices: devices.sync(device, since, report, replace=replace), writes=True
-    )
+
+    async def work(devices: Devices) -> Changes:
+        before, is_new = await _before(devices, device, literal=literal)
+        patch = _meant(report, words, before.reported if before else {}, literal=literal)
+        found = await devices.sync(device, since, patch, replace=replace)
+        if is_new:
+            note(f"device {device!r} is created")
+        return found
+
+    found = _ask(options, namespace, work, writes=True)
     note_age([found.age_ms])
     print_json(
         {"patch": found.patch, "point": found.point, "full": found.full} if options.is_json else found.patch

@@ -15,8 +15,8 @@ CELL_CHARS_MAX = 60
 SECTIONS = ("desired", "reported", "labels")
 
 
-def cut(text: str) -> str:
-    return patches.printable(text[:CELL_CHARS_MAX] + "..." * (len(text) > CELL_CHARS_MAX))
+def cut(text: str, chars_max: int = CELL_CHARS_MAX) -> str:
+    return patches.printable(text[:chars_max] + "..." * (len(text) > chars_max))
 
 
 def cell(value: Any) -> str:
@@ -32,5 +32,5 @@ def fields(device: Device) -> Fields:
     return {
         "device": device.name, **sections, "delta": device.delta,
         "revisions": {name: section.revision for name, section in sections.items()},
-        "created_ms": device.created_ms, "heard_ms": device.heard_ms,
+        "created_ms": device.created_ms, "heard_ms": device.heard_ms, "version": device.version,
     }  # fmt: skip

@@ -11,6 +11,14 @@ SHOWN_PER_CAUSE = 3
 
 # Why there is no name of a field in JSON, by what is there instead.
 _NO_NAME = {"}": "a comma too many", "'": "text needs double quotes"}
+# What other languages allow, by how it begins.
+_FOREIGN = {
+    ("//", "/*", "#"): "JSON has no comments",
+    ("```", "~~~"): "remove the Markdown fence",
+    ("---",): "this looks like YAML",
+    ("'", "\u201c", "\u201d"): "text needs straight double quotes",
+    ("True", "False", "None"): "write true, false or null",
+}
 
 
 class FileError(ValueError):
@@ -65,5 +73,11 @@ class Problems:
 def cause_of(problem: json.JSONDecodeError) -> str:
     """Why a text is not JSON, in the words of its author."""
     there = problem.doc[problem.pos : problem.pos + 1]
-    message = _NO_NAME.get(there, problem.msg) if "property name" in problem.msg else problem.msg
-    return message.removesuffix(" at")
+    if "property name" in problem.msg and there in _NO_NAME:
+        return _NO_NAME[there]
+    for starts, cause in _FOREIGN.items():
+        if problem.doc.startswith(starts, problem.pos):
+            return cause
+    if there == "]" and problem.doc[: problem.pos].rstrip().endswith(","):
+        return _NO_NAME["}"]
+    return problem.msg.removesuffix(" at")

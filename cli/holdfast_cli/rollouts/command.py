@@ -12,7 +12,7 @@ from holdfast._shared.rollouts import Outcome
 from holdfast._shared.text_files import TextFileError, read_text
 
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, noun, run, verb
-from holdfast_cli.devices import assignments
+from holdfast_cli.devices import assignments, habits
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.rollouts import managing
@@ -66,6 +66,7 @@ _wait = click.option("--wait", is_flag=True, help="Return when it has ended. Exi
 @click.argument("name")
 @click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)
 @click.option("--file", type=_FILE, help="Take a JSON merge patch from this file; -: stdin.")
+@click.option("--literal", is_flag=True, help="Take names as they are, even net.mtu or desired.")
 @click.option("--unset", metavar="PATH", multiple=True, help="Delete this setting. May be repeated.")
 @click.option("--all", "is_for_all", is_flag=True, help="Select all devices of the namespace.")
 @selection_options
@@ -89,7 +90,7 @@ _wait = click.option("--wait", is_flag=True, help="Return when it has ended. Exi
 def start(
     options: Options, name: str, words: tuple[str, ...], file: Path | None, unset: tuple[str, ...],
     is_for_all: bool, selection: dict[str, Any], devices: tuple[str, ...], devices_from: Path | None,
-    canary: str | None, wait: bool, namespace: str, **settings: Any,
+    canary: str | None, literal: bool, wait: bool, namespace: str, **settings: Any,
 ) -> None:  # fmt: skip
     """Starts a rollout: first a canary, then growing stages.
 
@@ -105,7 +106,10 @@ def start(
         )
     size = int(canary) if canary and canary.isascii() and canary.isdecimal() else canary
     settings |= selection | {"devices": names or None, "canary": size}
-    work = managing.start(options, namespace, name, _patch(words, file, unset), settings, waits=wait)
+    patch = _patch(words, file, unset)
+    if not literal:
+        patch = habits.checked_for_fleet(patch, is_typed=not file and assignments.are_assignments(words))
+    work = managing.start(options, namespace, name, patch, settings, waits=wait)
     run(work, writes=not settings["dry_run"], continues=f"see `holdfast rollout status -n {namespace}`")
 
 

@@ -427,7 +427,7 @@ async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaRespo
 
 async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.DevicesSetSchemaResponse:
     if request.schema:
-        schema.compiled(request.schema, is_new=True)
+        await schema.check_new(request.schema)
     kind: Any = {"put": {"value": request.schema.encode()}} if request.schema else {"delete": {}}
     await store.ask(cache.Operation(key=SCHEMA_KEY, **kind))
     return pb.DevicesSetSchemaResponse()

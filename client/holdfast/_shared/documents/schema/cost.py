@@ -1,0 +1,279 @@
+"""Bounds the work of a JSON Schema before the library does it, because the library cannot be interrupted.
+
+`Survey` expands the references, and adds up what the keywords cost at each place of the settings.
+`too_costly` totals that for one document. A step is about 10 ns, if everything takes its worst case.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote
+
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.patches import Json
+from holdfast._shared.documents.schema.keywords import DEFINITIONS, IN_PLACE, NOTES, Location, subschemas
+from holdfast._shared.protocol.argument_types import invalid
+
+EXPANDED_VALUES_MAX: Final = 40_000
+EXPANDED_LEVELS_MAX: Final = 128
+STEPS_MAX: Final = 20_000_000
+_VISIT_STEPS, _ERROR_STEPS = 100, 500
+"""Of `too_costly` itself for a value; of an error that the library makes for one choice of an anyOf."""
+_STEPS: Final = {"pattern": 300, "multipleOf": 200, "format": 100}
+"""For each value. Other keywords take 3."""
+_CHARACTER_STEPS: Final = {"format": 20, "contentMediaType": 5, "contentEncoding": 1}
+_BYTE_STEPS: Final = {"pattern": 5, "uniqueItems": 10}
+_FRACTION_STEPS, _HUGE_STEPS = 100, 10_000
+"""The library compares numbers exactly. That is slow for a double, and slower beyond 64 bits."""
+_COMPARING: Final = (
+    "enum",
+    "const",
+    "multipleOf",
+    "minimum",
+    "maximum",
+    "exclusiveMinimum",
+    "exclusiveMaximum",
+)
+_NUMBER: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|([0-9][0-9.e+-]*)')
+_MEMBERS, _NAMES = 0, 1
+"""Stand for all values and for all names in an object or array."""
+
+_TOKEN: Final = re.compile(r"\\[pPux]\{[^}]*\}|\\.|\[(?:\\.|[^\]\\])*\]|\{[0-9, ]{1,20}\}|.", re.DOTALL)
+
+
+@dataclass(slots=True)
+class Place:
+    """The steps that a value takes at one place of the settings.
+
+    Attributes:
+        each: whatever it is.
+        character: for each character of a string.
+        byte: for each byte of an object or array.
+        numbers: how many numbers of the schema it is compared with.
+        unique: how often its items are compared with each other.
+        choices: the keywords within anyOf and oneOf. An explanation has an error for each of them.
+        inner: by the name of a field, `_MEMBERS` or `_NAMES`.
+    """
+
+    each: int = 0
+    character: int = 0
+    byte: int = 0
+    numbers: int = 0
+    unique: int = 0
+    choices: int = 0
+    inner: defaultdict[str | int, Place] = field(default_factory=lambda: defaultdict(Place))
+
+
+class _Use(NamedTuple):
+    """How a part of the schema is reached.
+
+    Attributes:
+        place: of the values to which it applies.
+        level: how many schemas and references enclose it.
+        times: how often it is applied to a value.
+        is_choice: it is within anyOf or oneOf.
+        is_repeated: an `unevaluated` keyword at this place applies it again.
+    """
+
+    place: Place
+    level: int = 0
+    times: int = 1
+    is_choice: bool = False
+    is_repeated: bool = False
+
+
+class Survey:
+    """What a schema consists of. Raises INVALID if its references leave it, recur or expand too far.
+
+    Attributes:
+        root: the place of the whole settings.
+        parts: each subschema once, with its location, by its `id`.
+        name_patterns: those of patternProperties, as often as the library compiles them.
+    """
+
+    def __init__(self, schema: Json) -> None:
+        self.root = Place()
+        self.parts: dict[int, tuple[Location, Json]] = {}
+        self.name_patterns: list[tuple[Location, str]] = []
+        self._schema, self._values = schema, 0
+        self._costs: dict[int, Place] = {}
+        self._visit(schema, ("schema",), _Use(self.root))
+
+    def _visit(self, part: Any, location: Location, use: _Use) -> None:
+        keywords = part if isinstance(part, dict) else {}
+        self._values += use.times * (1 + len(keywords))
+        if use.level > EXPANDED_LEVELS_MAX:
+            raise invalid(patches.where(location), "its $ref recur: write out the levels that you need")
+        if self._values > EXPANDED_VALUES_MAX:
+            raise invalid(
+                "schema",
+                f"expands to more than {EXPANDED_VALUES_MAX} values: its $ref recur or multiply, or its"
+                " `unevaluated` keywords are nested",
+            )
+        use.place.each += use.times
+        use.place.choices += use.is_choice * (len(keywords) or 1)
+        if keywords:
+            self._add(keywords, location, use)
+            self._descend(keywords, location, use)
+
+    def _add(self, part: Json, location: Location, use: _Use) -> None:
+        if id(part) not in self.parts:
+            _check_base(part, location)
+            self.parts[id(part)], self._costs[id(part)] = (location, part), _cost(part)
+        cost, place = self._costs[id(part)], use.place
+        place.each += use.times * cost.each
+        place.character += use.times * cost.character
+        place.byte += use.times * cost.byte
+        place.numbers += use.times * cost.numbers
+        place.unique += use.times * cost.unique
+
+    def _descend(self, part: Json, location: Location, use: _Use) -> None:
+        is_repeated = use.is_repeated or "unevaluatedProperties" in part or "unevaluatedItems" in part
+        level, times = use.level + 1, use.times * (1 + is_repeated)
+        if isinstance(part.get("$ref"), str):
+            target, at = _target(self._schema, part["$ref"], location)
+            self._visit(target, at, _Use(use.place, level, times, use.is_choice, is_repeated))
+        for word, value in part.items():
+            is_choice = use.is_choice or word in ("anyOf", "oneOf")
+            if word == "properties":
+                use.place.inner[_MEMBERS].each += 3 * times
+            for step, inner in subschemas(word, value):
+                at = (*location, word, *step)
+                if word == "patternProperties":
+                    names = use.place.inner[_NAMES]
+                    names.each += 10 * times
+                    names.character += times * _width(str(step[0]))
+                    self.name_patterns += [(at, str(step[0]))] * times
+                place = _place_for(word, step, use.place)
+                self._visit(inner, at, _Use(place, level, times, is_choice, is_repeated and word in IN_PLACE))
+
+
+def _place_for(word: str, step: Location, place: Place) -> Place:
+    """Where a subschema of this keyword applies."""
+    if word in IN_PLACE:
+        return place
+    if word in DEFINITIONS:
+        return Place()
+    if word == "properties":
+        return place.inner[str(step[0])]
+    return place.inner[_NAMES if word == "propertyNames" else _MEMBERS]
+
+
+def _cost(part: Json) -> Place:
+    """Of the keywords of one part, without their subschemas."""
+    cost = Place(numbers="integer" in str(part.get("type")), unique="uniqueItems" in part)
+    for word, value in part.items():
+        if word in NOTES or word.startswith("x-"):
+            continue
+        cost.each += _STEPS.get(word, 3)
+        cost.character += _CHARACTER_STEPS.get(word, 0)
+        cost.byte += _BYTE_STEPS.get(word, 0)
+        if word in _COMPARING:
+            numbers = _number_steps(text := patches.dumps(value))
+            cost.numbers += len(numbers)
+            cost.each += sum(numbers) + len(text) // 8
+        elif word in ("required", "dependentRequired", "dependencies"):
+            cost.each += len(patches.dumps(value))
+        elif word == "properties" and isinstance(value, dict):
+            cost.each += 3 * len(value)
+        elif word == "pattern":
+            cost.character += _width(str(value))
+        elif word in ("minLength", "maxLength"):
+            cost.character += 1
+    return cost
+
+
+def _number_steps(text: str) -> list[int]:
+    """For each number in JSON, what it adds to a comparison."""
+    return [
+        _HUGE_STEPS
+        if not 1e-18 < (float(number) or 1) < 1e18
+        else 1
+        if number.isdecimal()
+        else _FRACTION_STEPS
+        for number in _NUMBER.findall(text)
+        if number
+    ]
+
+
+def _width(pattern: str) -> int:
+    """At how many of its positions a pattern can be at once. Matching takes a step for each of them."""
+    tokens = _TOKEN.findall(pattern)
+    repeats = [token for token in tokens if token[0] in "*+?{"]
+    if tokens[:1] == ["^"] and len(repeats) <= 1 and "|" not in tokens and "(" not in tokens:
+        return 1
+    groups, last = [0], 0  # the positions in each open group, and in what a count would repeat
+    for token in tokens:
+        if token == "(":  # noqa: S105 - no password
+            groups.append(0)
+        elif token == ")" and len(groups) > 1:  # noqa: S105 - no password
+            last = groups.pop()
+            groups[-1] += last
+        elif token[0] == "{":
+            count = max(map(int, re.findall("[0-9]+", token)), default=1) or 1
+            groups[-1] += last * (count - 1)
+            last = min(last * count, STEPS_MAX)
+        elif token not in ("*", "+", "?", "|"):
+            last = 1
+            groups[-1] += 1
+    return sum(groups)
+
+
+def _check_base(part: Json, location: Location) -> None:
+    """Refuses what would make a reference lead elsewhere than `_target` says."""
+    inner = ("$id", "id") if len(location) > 1 else ()
+    for word in ("$dynamicRef", "$recursiveRef", *inner):
+        if isinstance(value := part.get(word), str) and not (word in inner and value.startswith("#")):
+            message = "is not supported inside a schema: leave it out, and use $ref and $defs"
+            raise invalid(patches.where((*location, word)), message)
+
+
+def _target(value: Any, reference: str, location: Location) -> tuple[Any, Location]:
+    start, *steps = unquote(reference).split("/")
+    names = [step.replace("~1", "/").replace("~0", "~") for step in steps]
+    where = patches.where((*location, "$ref"))
+    if start != "#":
+        cause = "is an anchor" if start.startswith("#") else "is another file, and nothing is fetched"
+        raise invalid(where, f"{reference[:80]!r} {cause}: put it under $defs, and write #/$defs/NAME")
+    try:
+        for name in names:
+            value = value[int(name) if isinstance(value, list) else name]
+    except (LookupError, ValueError, TypeError):
+        raise invalid(where, f"this schema has no part {reference[:80]!r}") from None
+    return value, ("schema", *names)
+
+
+def _visits(place: Place, value: Any, path: Location) -> Iterator[tuple[Place, Any, Location]]:
+    yield place, value, path
+    if place.inner and isinstance(value, dict | list):
+        for name, member in value.items() if isinstance(value, dict) else enumerate(value):
+            is_named = isinstance(name, str)
+            if is_named and name in place.inner:
+                yield from _visits(place.inner[name], member, (*path, name))
+            if is_named and _NAMES in place.inner:
+                yield place.inner[_NAMES], name, path
+            if _MEMBERS in place.inner:
+                yield from _visits(place.inner[_MEMBERS], member, (*path, name) if is_named else path)
+
+
+def too_costly(root: Place, settings: Json, *, explaining: bool = False) -> Location | None:
+    """The path at which a check of these settings would pass `STEPS_MAX`, if there is one."""
+    steps = 0
+    for place, value, path in _visits(root, settings, ("desired",)):
+        steps += _VISIT_STEPS + place.each
+        if isinstance(value, str):
+            steps += place.character * len(value)
+        elif place.byte or (place.numbers and not (type(value) is int and value.bit_length() < 60)):
+            numbers = _number_steps(text := patches.dumps(value))
+            steps += _VISIT_STEPS * (2 + len(numbers)) + (place.byte + 1) * len(text)
+            steps += place.numbers * max(numbers, default=0)
+            steps += place.unique * _FRACTION_STEPS * numbers.count(_HUGE_STEPS) ** 2  # their hashes collide
+        if explaining and place.choices:  # each error has a copy of the value
+            steps += place.choices * (_ERROR_STEPS + 10 * len(patches.dumps(value)))
+        if steps > STEPS_MAX:
+            return path
+    return None

@@ -1,0 +1,152 @@
+"""`holdfast device set`, `unset` and `sync` say what they did, and make nothing out of a habit in silence."""
+
+import json
+import shlex
+
+import pytest
+
+from tests.unit.holdfast_cli.console import Console
+
+LAMP = {"net": {"mtu": 1400}, "leds": [1, 2], "wifi": {"ssid": "office", "psk": "old"}}
+
+
+@pytest.fixture
+def console():
+    found = Console()
+    found.run("device", "set", "lamp-1", json.dumps(LAMP))
+    return found
+
+
+def device(console, line, stdin=None):
+    return console.run("device", *shlex.split(line), stdin=stdin)
+
+
+def desired(console, name="lamp-1"):
+    return json.loads(console.run("device", "show", "-o", "json", "--", name).stdout)["desired"]
+
+
+def test_only_what_has_changed_is_printed(console):
+    """With the labels, and whether the device is new."""
+    assert device(console, "set lamp-1 net/mtu=1400 a=1 --label b=c").output.endswith(
+        ': {"a":1}, labels {"b":"c"}\n'
+    )
+    assert '"leds":null' in device(console, "set lamp-1 a=1 --replace").stdout
+    assert "nothing has changed" in device(console, "unset lamp-1 leds").stdout
+    assert "is created" in device(console, "set lamp-2 a=1").stderr
+    assert "is created" in device(console, "sync lamp-3").stderr
+    found = console.json("device", "set", "lamp-4", "a=1")
+    assert (found["created"], found["changed"], found["version"]) == (True, {"desired": {"a": 1}}, 1)
+
+
+def test_the_same_value_is_sent_again_on_request(console):
+    """Otherwise the command says that nothing is sent, and names the option."""
+    point = console.json("device", "sync", "lamp-1")["point"]
+    same = device(console, "set lamp-1 net/mtu=1400")
+    assert ("nothing has changed" in same.stdout, "--resend" in same.stderr) == (True, True)
+    assert "sent again" in device(console, "set lamp-1 net/mtu=1400 --resend").stdout
+    assert console.json("device", "sync", "lamp-1", "--since", point)["patch"] == {"net": {"mtu": 1400}}
+    assert device(console, "set lamp-1 a=1 --if-version 1").exit_code == 3
+
+
+@pytest.mark.parametrize("value", [{"ssid": "guest"}, {}])
+def test_a_merged_object_names_what_stays_and_how_to_replace_it(console, value):
+    """The advice works as it is printed."""
+    line = f"set lamp-1 'wifi={json.dumps(value)}'"
+    said = device(console, line).stderr.splitlines()[0]
+    assert "wifi/psk" in said
+    assert not device(console, f"{line} {said.partition(' add ')[2]}").stderr
+    assert desired(console) == LAMP | {"wifi": value}
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("set lamp-1 net.mtu=9", "write net/mtu."),
+        ("set lamp-1 net.dns=9", "write net/dns."),
+        ("set lamp-1 .net.mtu=9", "write net/mtu."),
+        ("set lamp-1 $.net.mtu=9", "write net/mtu."),
+        ("set lamp-1 net[mtu]=9", "write net/mtu."),
+        ("set lamp-1 net//mtu=9", "write net/mtu."),
+        ("set lamp-1 net/mtu:=9", "write net/mtu."),
+        ("set lamp-1 leds[0]=9", "leds is an array"),
+        ("set lamp-1 leds[]=9", "leds is an array"),
+        ("set lamp-1 /leds/-=9", "leds is an array"),
+        ("set lamp-1 desired/net/mtu=9", "write net/mtu."),
+        ("set lamp-1 properties.desired.mode=9", "write mode."),
+        ("set lamp-1 features/net/properties/mtu=9", "write net/mtu."),
+        ("sync lamp-1 state.reported.mode=9", "write mode."),
+        ("unset lamp-1 net.mtu", "write net/mtu"),
+        ("unset lamp-1 desired/net/mtu", "write net/mtu"),
+        ("set lamp-* a=1", "such as lamp-1"),
+        ("set lamp-.* a=1", "such as lamp-1"),
+        ("set lamp-[1-3] a=1", "such as lamp-1"),
+        ("set lamp-{1,2} a=1", "such as lamp-1"),
+        ("set lamp-0,lamp-1 a=1", "such as lamp-1"),
+        ("sync 'lamp-1 '", "such as lamp-1"),
+        ("set mode=eco a=1", "name the device first"),
+        ("""set lamp-1 '[{"op":"add","path":"/a","value":1}]'""", "JSON Patch"),
+    ],
+)
+def test_a_habit_is_refused_with_the_right_spelling(console, line, advice):
+    """Nothing is changed or created."""
+    before = device(console, "list -o json").stdout
+    refused = device(console, line)
+    assert (refused.exit_code, advice in refused.stderr) == (2, True), refused.stderr
+    assert device(console, "list -o json").stdout == before
+
+
+@pytest.mark.parametrize("word", ["net.mtu=9", "--unset=leds[0]", "desired/a=1", '{"state":{"desired":{}}}'])
+def test_a_rollout_refuses_every_habit(console, word):
+    """It would give a wrong field to a whole fleet."""
+    refused = console.run("rollout", "start", "r", word, "--all")
+    assert (refused.exit_code, "--literal" in refused.stderr) == (2, True), refused.stderr
+
+
+def test_a_field_with_a_dot_stays_reachable(console):
+    """A new one gets a warning or needs --literal. One that exists needs nothing."""
+    assert "warning" in device(console, "set lamp-1 fw.version=1").stderr
+    for line in ("net.mtu=1 --literal", "net.mtu=2 fw.version=2"):
+        assert not device(console, f"set lamp-1 {line}").stderr
+    assert desired(console) == LAMP | {"net.mtu": 2, "fw.version": 2}
+    device(console, "unset lamp-1 net.mtu fw.version")
+    assert desired(console) == LAMP
+
+
+@pytest.mark.parametrize("name", ["lamp-*", "a=b", "-.+%_#*?!(),:=@;$'", "org.example:my lamp [ä]"])
+def test_every_name_of_other_services_can_be_a_device(console, name):
+    """Once it exists, it needs no option."""
+    assert console.run("device", "set", "--literal", "--", name, "a=1").exit_code == 0
+    for verb, *words in (("set", "b=2"), ("unset", "a"), ("sync", "b=2")):
+        assert console.run("device", verb, "--", name, *words).exit_code == 0
+    assert desired(console, name) == {"b": 2}
+    assert console.run("device", "delete", "--", name).exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ('{"state": {"desired": {"a": 1}}}', "content of state/desired"),
+        ('{"state": {"a": 1}, "metadata": {}, "version": 3}', "whole document"),
+        ('{"deviceId": "d", "properties": {"desired": {}}}', "content of properties/desired"),
+        ('{"features": {"lamp": {"properties": {"on": true}}}}', "device import"),
+        ('// hall\n{"a": 1}', "line 1, column 1: not JSON: JSON has no comments"),
+        ('{"a": 1,\n /* b */ "b": 2}', "line 2, column 2: not JSON: JSON has no comments"),
+        ('```json\n{"a": 1}\n```', "Markdown fence"),
+        ('{"a": [1,]}', "comma"),
+        ('{"a": True}', "write true"),
+        ("", "empty"),
+    ],
+)
+def test_a_file_that_is_no_patch_is_refused_with_its_cause(console, text, cause):
+    """No wrapper becomes a setting."""
+    refused = device(console, "set lamp-1 --file -", text)
+    assert (refused.exit_code, cause in refused.stderr) == (2, True), refused.stderr
+
+
+def test_what_a_file_loses_is_named(console):
+    """Azure's bookkeeping, and digits beyond a double."""
+    said = device(
+        console, "set new --file -", '{"$metadata": {}, "$version": 4, "a": 1.10, "b": 1e-400}'
+    ).stderr
+    assert ("$metadata and $version" in said, "1e-400 becomes 0.0" in said) == (True, True)
+    assert desired(console, "new") == {"a": 1.1, "b": 0.0}
