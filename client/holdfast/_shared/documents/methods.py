@@ -344,7 +344,9 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
             break
         _check_revision(document, ["desired"], _condition(request))
         _check_version(document, request)
-        removal = {"if_revision": document.key_revision, "removes": store.has_queues}  # its row goes too
+        removal = cache.Delete(
+            if_revision=document.key_revision, removes=store.has_queues
+        )  # its row goes too
         if await _unless_changed(store, document, cache.Operation(delete=removal)):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     return pb.DevicesDeleteResponse()
