@@ -52,8 +52,8 @@ async def work(run: Run) -> None:
 
 
 async def _call(run: Run, method: str, **fields: Any) -> Any:
-    where = {"namespace": run.job.namespace, "name": run.job.name}
-    return await calls.call(run.client, f"Rollouts/{method}", timeout_s=CALL_S, **where, **fields)
+    fields |= {"namespace": run.job.namespace, "name": run.job.name}
+    return await calls.call(run.client, f"Rollouts/{method}", timeout_s=CALL_S, **fields)
 
 
 class Rollout:
@@ -146,7 +146,7 @@ class Rollout:
         """Surveys the devices that may have the change. Those with an outcome in `actions` get a step."""
         state, plan, actions = self._state, self._plan, actions or {}
         until = b"" if state.has_tried_all else state.reach
-        counts, times_ms, place, busy_s = Counter[str](), [], b"", 0.0
+        counts, times_ms, place, busy_s = Counter[str](), list[int](), b"", 0.0
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         while not times_ms or place:
             began = self._clock()

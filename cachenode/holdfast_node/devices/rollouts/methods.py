@@ -145,7 +145,7 @@ class Methods:
                 examined += 1
                 if verdict:
                     response.counts[verdict.outcome] += 1
-                if is_listed:
+                if verdict and is_listed:
                     response.devices.add(
                         device=document.device, outcome=verdict.outcome, detail=verdict.detail
                     )

@@ -70,7 +70,7 @@ class Record:
         settings, saved = self.job["settings"], self.saved
         found = pb.Rollout(
             namespace=self.job["namespace"], name=self.name, plan=self.plan, state=self.state,
-            reason=saved.get("reason"), total=settings["total"], stage=saved.get("stage", 1),
+            reason=saved.get("reason", ""), total=settings["total"], stage=saved.get("stage", 1),
             limit=saved.get("limit", settings["canary"]), counts=saved.get("counts", settings["counts"]),
             created_ms=self.job["created_ms"],
         )  # fmt: skip

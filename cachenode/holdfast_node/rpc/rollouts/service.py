@@ -76,9 +76,8 @@ class RolloutsService:
         """Creates the namespace of jobs, and waits until this node knows it."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             try:
-                await self._create_namespace(
-                    placement_pb2.CreateNamespaceRequest(namespace={"name": JOBS_NAMESPACE}), call
-                )
+                named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
+                await self._create_namespace(placement_pb2.CreateNamespaceRequest(namespace=named), call)
             except InvalidError as problem:
                 if "already exists" not in problem.message:
                     raise
