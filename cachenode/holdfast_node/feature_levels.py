@@ -40,6 +40,7 @@ FEATURES: Final = {
         "rollouts",
         "shards search and count their devices, which is faster",
         "versions and imports of device documents, and full syncs after they were copied",
+        "tokens and certificates that name a device",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -62,6 +63,7 @@ MIRRORS_LEVEL: Final = 4
 ROLLOUTS_LEVEL: Final = 4
 DEVICE_SEARCH_LEVEL: Final = 4
 VERSIONS_LEVEL: Final = 4
+DEVICE_CREDENTIALS_LEVEL: Final = 4
 
 
 def known(level: int) -> int:

@@ -27,21 +27,22 @@ def locked(folder: Path) -> Iterator[None]:
         os.close(held)
 
 
-def replace_file(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Writes a file as a whole. Raises OSError."""
-    with replacing(path, mode) as file:
+def replace_file(path: Path, data: bytes, mode: int = 0o600, *, syncs: bool = True) -> None:
+    """Writes a file as a whole. Raises OSError. syncs: False if the caller syncs many files at once."""
+    with replacing(path, mode, syncs=syncs) as file:
         file.write(data)
 
 
 @contextmanager
-def replacing(path: Path, mode: int = 0o600) -> Iterator[IO[bytes]]:
+def replacing(path: Path, mode: int = 0o600, *, syncs: bool = True) -> Iterator[IO[bytes]]:
     """A new file, which takes the place of `path` if the block succeeds. Raises OSError."""
     file = tempfile.NamedTemporaryFile(dir=path.parent, delete=False)  # noqa: SIM115 - renamed below
     try:
         with file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            if syncs:
+                os.fsync(file.fileno())
         Path(file.name).chmod(mode)
         Path(file.name).replace(path)
     except BaseException:

@@ -36,6 +36,7 @@ MAY = {
     "writer": {OWN: "w"},
     "device by token": {OWN: "rw"},
     "device by certificate": {OWN: "rw"},
+    "named device": {},  # of a user that is an administrator
     "observer": {},
     "neighbour": {},
     "stranger": None,
@@ -75,6 +76,9 @@ def cluster(tmp_path_factory):
         found.run("user create dev-* --role device")
         found.run(f"token revoke {found.tokens['revoked']}")
         found.tokens["device by token"] = found.run("token create dev-1")["secret"]
+        found.user("lamps", "admin device -n *")
+        signed = found.run(f"token create lamps --device dev-1 --key {found.home / 'lamps.key'}")
+        found.tokens["named device"] = signed["secret"]
         found.settle()
         yield found
 

@@ -6,6 +6,7 @@ import json
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
@@ -175,6 +176,26 @@ def test_no_node_ignores_a_condition(mixed: Any) -> None:
     with cluster.nodes[OLD].channel() as channel:
         request = devices_pb2.DevicesFindRequest(namespace=LAMPS)
         assert refusal(caller(channel, {}), "Devices.Find", request, ADMIN) is grpc.StatusCode.UNIMPLEMENTED
+
+
+def test_credentials_that_name_a_device_wait_for_the_upgrade(mixed: Any) -> None:
+    """The release would take such a token for its user's. It sees no user in such a certificate."""
+    cluster, _ = mixed
+    command(cluster, "role create named")
+    command(cluster, f"role grant named device -n {LAMPS}")
+    command(cluster, "user create named-* --role named")
+    command(cluster, "user create named --role named")
+    folder = Path(cluster.nodes[NEW].tls.cert).parent
+    file = command(cluster, f"certs client named --device admin --dir {folder}")[0]["file"]
+    tls = cluster.nodes[NEW].tls._replace(cert=file, key=file.removesuffix("crt") + "key")
+    request, codes = devices_pb2.DevicesGetRequest(namespace=LAMPS, device="admin"), []
+    for node in cluster.nodes.values():
+        for words in ("named --device a:1", "named-a:1"):
+            assert "error" in command(cluster, f"token create {words} --endpoints {node.address}", None)
+        with node.channel(tls) as channel:
+            codes.append(refusal(caller(channel, {}), "Devices.Get", request, "").name)
+
+    assert codes == ["UNAUTHENTICATED", "INVALID_ARGUMENT"]
 
 
 def test_a_prefix_watch_follows_a_shard_that_only_the_release_has(mixed: Any) -> None:

@@ -122,7 +122,12 @@ STOPS_AT = {
     "paho": ("holdfast_worker.mqtt.connection", "holdfast_chaos.*"),
     "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*", "holdfast_worker.monitoring"),
-    "cryptography": ("holdfast_cli.certs.authority", "holdfast_cli.backup.encryption"),
+    "cryptography": (
+        "holdfast_node.access.gate",
+        "holdfast_cli.access.signing",
+        "holdfast_cli.certs.authority",
+        "holdfast_cli.backup.encryption",
+    ),
     "prompt_toolkit": ("holdfast_cli.shell.*",),
     "uvloop": (
         "holdfast_cli.bench.worker",  # if it is installed

@@ -15,6 +15,7 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from holdfast._redaction import redact
+from holdfast._shared.device_names import USER_NAME, id_of, name_problem, revocation_key
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import access_pb2 as pb
@@ -23,11 +24,12 @@ from holdfast_node.access import table as t
 from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, AccessTable
 
 ROWS_MAX: Final = 20_000
-"""Of all kinds together. A fleet needs none for each device: one user with `*` covers it."""
+"""Of all kinds together. A fleet needs none for each device: one user and one signing key cover it."""
 TABLE_BYTES_MAX: Final = 3 << 20
 RIGHTS_MAX: Final = 100
 ROLES_MAX: Final = 32
 DESCRIPTION_BYTES_MAX: Final = 128
+PUBLIC_KEY_BYTES: Final = 32
 REFUSE_AFTER_MS_MIN: Final = 2000
 YEAR_MS: Final = 365 * 86_400_000
 TTL_MS_MAX: Final = 100 * YEAR_MS
@@ -59,7 +61,8 @@ class Change:
         if len(after.rows) > ROWS_MAX or sum(map(len, after.rows.values())) > TABLE_BYTES_MAX:
             raise _refused(
                 f"users, roles, tokens and revoked keys may be {ROWS_MAX} with {TABLE_BYTES_MAX} bytes"
-                " together: delete some, or cover many certificates by one user with *"
+                " together: delete some, cover many certificates by one user with *, or sign the tokens of"
+                " devices with `holdfast token create --devices` or `--key`"
             )
         if not after.enabled or (self.rows.keys().isdisjoint(self._table.rows) and not self._adds_user()):
             return
@@ -71,7 +74,8 @@ class Change:
         if not any(map(is_admin, after.each(USER))):
             raise _refused("this would remove the last administrator: give another user the role admin first")
         valid = (token for token in after.each(TOKEN) if not 0 < token.expires_ms <= self._now_ms)
-        if by_token and not any(is_admin(after.user_of(token.user)) for token in valid):
+        of_users = (token for token in valid if not (token.device or token.signs))
+        if by_token and not any(is_admin(after.user_of(token.user)) for token in of_users):
             raise _refused("this would remove the last token of an administrator: create another one first")
 
     def _adds_user(self) -> bool:
@@ -86,7 +90,8 @@ class Change:
         self.rows[t.ENABLED] = b"1"
         is_new = self._table.get(USER, "admin") is None
         self.set_user(pb.SetUserRequest(name="admin", create=is_new, grant=["admin"]))
-        return self._new_token(pb.CreateTokenRequest(user="admin", ttl_ms=YEAR_MS, description="auth enable"))
+        request = pb.CreateTokenRequest(ttl_ms=YEAR_MS, description="auth enable")
+        return self._with_secret(self._new_token("admin", request))
 
     def disable(self, _: Any) -> dict[str, Any]:
         if self._table.enabled:
@@ -117,7 +122,7 @@ class Change:
     def _edited(self, kind: str, request: Any, new: Any) -> Any:
         """The user or role that a request creates or changes."""
         name = request.name
-        if not t.NAME.fullmatch(re.sub(r"\*\Z", "x", name) if kind == USER else name):
+        if not USER_NAME.fullmatch(re.sub(r"\*\Z", "x", name) if kind == USER else name):
             raise _invalid("name", f"{name[:80]!r} is not 1 to 64 of A-Z a-z 0-9 . _ @ -")
         if not request.create:
             return existing(self._table, kind, name)
@@ -141,7 +146,7 @@ class Change:
         user = existing(self._table, USER, request.name)
         self.rows[USER + user.name] = b""
         for token in self._table.each(TOKEN):
-            if token.user.startswith(user.name.rstrip(t.ALL)) and self._table.user_of(token.user) == user:
+            if token.user.startswith(user.name.rstrip(t.ALL)) and self._table.user_named(token.user) == user:
                 self.rows[TOKEN + token.id] = b""
         other = self._table.changed(self.rows).user_of(user.name)
         return {"user": user, "falls_back_to": other.name if other is not None else ""}
@@ -196,8 +201,40 @@ class Change:
     # ---- tokens ----
 
     def create_token(self, request: pb.CreateTokenRequest) -> dict[str, Any]:
-        if self._table.user_of(request.user) is None:
-            raise _invalid("user", f"{request.user[:80]!r} is no user: create it, and give a name without *")
+        name = request.user
+        if self._table.user_of(name) is not None:
+            return self._with_secret(self._new_token(name, request))
+        if USER_NAME.fullmatch(name) or USER + name in self._table.rows:
+            raise _invalid("user", f"{name[:80]!r} is no user: create it, and give a name without *")
+        if problem := name_problem(name):
+            raise _invalid("user", problem)
+        user = self._table.user_of_device(name)
+        if user is None or not self._table.device_rights_of(user):
+            raise _invalid(
+                "user",
+                f"{name[:80]!r} is no user, and cannot be one. If it is a device, give a user with the"
+                " permission device: `holdfast token create USER --device NAME`",
+            )
+        return self._with_secret(self._new_token(user.name, request, device=name))
+
+    def create_device_token(self, request: pb.CreateDeviceTokenRequest) -> dict[str, Any]:
+        user = self._table.user_named(request.user)
+        if user is None:
+            raise _invalid("user", f"{request.user[:80]!r} is no user; `holdfast user list` shows all")
+        if not self._table.device_rights_of(user):
+            raise _invalid(
+                "user",
+                f"{request.user} lacks the permission device: give it to one of its roles, with"
+                " `holdfast role grant ROLE device -n NAMESPACE`",
+            )
+        if request.HasField("public_key"):
+            return self._for_key(self._new_token(request.user, request), request.public_key)
+        if problem := name_problem(request.device, request.user):
+            raise _invalid("device", problem)
+        return self._with_secret(self._new_token(request.user, request, device=request.device))
+
+    def _new_token(self, user: str, request: Any, device: str = "") -> pb.ApiToken:
+        """A row without id and hash. Makes room for it."""
         if request.ttl_ms > TTL_MS_MAX:
             raise _invalid("ttl_ms", f"may be {TTL_MS_MAX}, is {request.ttl_ms}")
         if len(request.description.encode()) > DESCRIPTION_BYTES_MAX or not request.description.isprintable():
@@ -205,35 +242,67 @@ class Change:
         if len(self._table.rows) >= ROWS_MAX:
             expired = (token for token in self._table.each(TOKEN) if 0 < token.expires_ms <= self._now_ms)
             self.rows.update((TOKEN + token.id, b"") for token in expired)
-        return self._new_token(request)
-
-    def _new_token(self, request: pb.CreateTokenRequest) -> dict[str, Any]:
-        token = pb.ApiToken(
-            id=secrets.token_hex(8),
-            user=request.user,
+        return pb.ApiToken(
+            user=user,
+            device=device,
             description=redact(request.description, guess=False),
             created_ms=self._now_ms,
             expires_ms=request.ttl_ms and self._now_ms + request.ttl_ms,
         )
+
+    def _with_secret(self, token: pb.ApiToken) -> dict[str, Any]:
+        token.id = secrets.token_hex(8)
         secret = f"holdfast_{token.id}_{secrets.token_hex(24)}"
         token.sha256 = hashlib.sha256(secret.encode()).digest()  # random, so a slow hash would add nothing
         self._put(TOKEN, token.id, token)
         return {"token": listed(token), "secret": secret}
 
-    def revoke_token(self, request: pb.RevokeTokenRequest) -> dict[str, Any]:
-        token = existing(self._table, TOKEN, request.id)
-        self.rows[TOKEN + token.id] = b""
+    def _for_key(self, token: pb.ApiToken, public_key: bytes) -> dict[str, Any]:
+        if len(public_key) != PUBLIC_KEY_BYTES:
+            raise _invalid("public_key", f"must have {PUBLIC_KEY_BYTES} bytes, has {len(public_key)}")
+        token.id, token.sha256, token.signs = id_of(public_key), hashlib.sha256(public_key).digest(), True
+        if REVOKED + token.sha256.hex() in self._table.rows:
+            raise _refused(f"the key of the tokens {token.id} is revoked: use a new one")
+        if (known := self._table.get(TOKEN, token.id)) is not None:
+            if (known.user, known.sha256) != (token.user, token.sha256):
+                raise _refused(f"this key signs tokens of user {known.user}: use another for {token.user}")
+            token.created_ms, token.description = known.created_ms, token.description or known.description
+            token.expires_ms = (
+                known.expires_ms and token.expires_ms and max(known.expires_ms, token.expires_ms)
+            )
+        self._put(TOKEN, token.id, token)
         return {"token": listed(token)}
+
+    def revoke_token(self, request: pb.RevokeTokenRequest) -> dict[str, Any]:
+        token, device = existing(self._table, TOKEN, request.id), request.device
+        if not token.signs:
+            if device not in ("", token.device):
+                raise _invalid("device", f"token {token.id} is not that of {device[:80]!r}")
+            self.rows[TOKEN + token.id] = b""
+        elif bool(device) == request.all_devices:
+            raise _refused(f"many devices share the id {token.id}: give --device NAME or --all-devices")
+        elif device:
+            if problem := name_problem(device, token.user):
+                raise _invalid("device", problem)
+            self._revoke(revocation_key(token.id, device), f"token {token.id} of {device}")
+            token.device = device
+        else:
+            self.rows[TOKEN + token.id] = b""
+            self._revoke(token.sha256.hex(), f"tokens {token.id}")  # or the key's next use would revive them
+        return {"token": listed(token)}
+
+    def _revoke(self, key: str, name: str) -> pb.Revocation:
+        name = name.encode()[:DESCRIPTION_BYTES_MAX].decode(errors="ignore")
+        found = self._table.get(REVOKED, key) or pb.Revocation(key=key, name=name, revoked_ms=self._now_ms)
+        self._put(REVOKED, key, found)
+        return found
 
     # ---- certificates ----
 
     def revoke_certificate(self, request: pb.RevokeCertificateRequest) -> dict[str, Any]:
         if len(request.name.encode()) > DESCRIPTION_BYTES_MAX or not request.name.isprintable():
             raise _invalid("name", f"may have {DESCRIPTION_BYTES_MAX} bytes of printable text")
-        found = self._table.get(REVOKED, _checked_key(request.key))
-        found = found or pb.Revocation(key=request.key, name=request.name, revoked_ms=self._now_ms)
-        self._put(REVOKED, found.key, found)
-        return {"revocation": found}
+        return {"revocation": self._revoke(_checked_key(request.key), request.name)}
 
     def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
         found = self._table.get(REVOKED, _checked_key(request.key))

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.device_names import SignedToken, revocation_key, signed_bytes
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import access_pb2 as pb
 
@@ -33,30 +34,55 @@ _USUAL: Final = pb.NamespaceAccess()
 class Claim(NamedTuple):
     """A caller's credentials: an API token, or a name from a certificate or a forwarding node.
 
-    sha256: of the token; None: another node has checked it.
+    Attributes:
+        sha256: of the token, or of the key that has signed it. None: another node has checked it.
+        device: the one that a certificate or a signed token names.
     """
 
     name: str = ANONYMOUS
     token_id: str = ""
     sha256: bytes | None = None
+    device: str = ""
 
     @classmethod
     def of_authorization(cls, value: str) -> Claim:
         """From the header `authorization`."""
         secret = value.strip().rpartition(" ")[2]
         found = _TOKEN_ID.match(secret)  # of any other text, no part may reach the audit log
-        return cls(
-            ANONYMOUS, found[1] if found else "?", hashlib.sha256(secret.encode(errors="replace")).digest()
+        token_id, signed = found[1] if found else "?", SignedToken.parse(secret)
+        if signed is not None and _is_genuine(signed):
+            return cls(ANONYMOUS, token_id, hashlib.sha256(signed.public_key).digest(), signed.device)
+        return cls(ANONYMOUS, token_id, hashlib.sha256(secret.encode(errors="replace")).digest())
+
+
+def _is_genuine(token: SignedToken) -> bool:
+    """It needs no table, so a connection pays for it once, and not again when rights change."""
+    from cryptography.exceptions import InvalidSignature  # only nodes that see such a token load it
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+    try:
+        Ed25519PublicKey.from_public_bytes(token.public_key).verify(
+            token.signature, signed_bytes(token.device)
         )
+    except InvalidSignature:
+        return False
+    return True
 
 
 class Identity(NamedTuple):
-    """A checked claim. grants: None if it is rejected, see `problem`. until: its expiry, in Unix time."""
+    """A checked claim.
+
+    Attributes:
+        grants: None if it is rejected, see `problem`.
+        until: its expiry, in Unix time.
+        device: the one that its credential names.
+    """
 
     name: str
     grants: Grants | None
     problem: str = ""
     until: float = math.inf
+    device: str = ""
 
 
 class Gate:
@@ -114,12 +140,14 @@ class Gate:
         if found is None or found.until <= time.time():
             if len(self._identities) >= REMEMBERED_MAX:
                 self._identities.clear()
-            found = self._by_token(claim) if claim.token_id else self._by_name(claim.name)
+            found = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
             self._identities[claim] = found = found if self.enabled else found._replace(grants=EVERYTHING)
         self._next_expiry = min(self._next_expiry, found.until)
         return found
 
-    def _by_name(self, name: str) -> Identity:
+    def _by_name(self, name: str, device: str) -> Identity:
+        if device:
+            return self._as_device(name, device)
         if name in (NODE, LOCAL):
             return Identity(name, EVERYTHING)
         if name == JOINING:
@@ -137,19 +165,39 @@ class Gate:
             )
         return Identity(name, None, problem)
 
+    def _as_device(self, name: str, device: str) -> Identity:
+        """name: of the user that the credential names, or ANONYMOUS."""
+        user = self.table.user_of_device(device, "" if name == ANONYMOUS else name)
+        if user is None:
+            problem = f"the credential of device {device!r} belongs to no user: ask an administrator"
+            return Identity(name, None, problem, device="" if name == ANONYMOUS else device)
+        name = user.name if name == ANONYMOUS else name
+        if rights := self.table.device_rights_of(user):
+            return Identity(name, Grants(device, rights), device=device)
+        problem = f"user {name} of device {device!r} lacks the permission device: ask an administrator"
+        return Identity(name, None, problem, device=device)
+
+    def _is_shown(self, token: pb.ApiToken, claim: Claim) -> bool:
+        """Whether the claim proves this row, and is not revoked."""
+        if claim.sha256 is not None and not hmac.compare_digest(claim.sha256, token.sha256):
+            return False
+        if not token.signs:
+            return True
+        keys = token.sha256.hex(), revocation_key(token.id, claim.device)
+        return bool(claim.device) and self.revoked.isdisjoint(keys)
+
     def _by_token(self, claim: Claim) -> Identity:
         token = self.table.get(TOKEN, claim.token_id)
-        if token is None or not (claim.sha256 is None or hmac.compare_digest(claim.sha256, token.sha256)):
+        if token is None or not self._is_shown(token, claim):
             return Identity(
                 ANONYMOUS, None, "the API token is unknown or revoked: ask an administrator for one"
             )
-        until = token.expires_ms / 1000 or math.inf
+        until, device = token.expires_ms / 1000 or math.inf, claim.device if token.signs else token.device
         if until <= time.time():
             when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(until))
-            return Identity(
-                token.user, None, f"the API token expired at {when}: ask an administrator for one"
-            )
-        return self._by_name(token.user)._replace(until=until)
+            problem = f"the API token expired at {when}: ask an administrator for one"
+            return Identity(token.user, None, problem, device=device)
+        return self._by_name(token.user, device)._replace(until=until)
 
     # ---- namespaces ----
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.device_names import URI_START, USER_NAME, name_problem, named_in
 from holdfast._shared.network.x509 import Fields
 
 from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
-from holdfast_node.access.table import NAME
 
 ANY_NODE: Final = 0
 _NUMBERS: Final = re.compile(r"(?=([1-9][0-9]{0,4}))")
@@ -35,6 +35,7 @@ class Certificate:
         valid_until: when the first certificate of its chain expires.
         ids: the nodes that its names stand for, or ANY_NODE.
         why_no_node, why_no_user: what it lacks for each, apart from names; empty: nothing.
+        device_uris: those of its alternative names that name a device.
     """
 
     keys: tuple[str, ...]
@@ -44,6 +45,7 @@ class Certificate:
     ids: frozenset[int]
     why_no_node: str
     why_no_user: str
+    device_uris: tuple[str, ...] = ()
 
 
 class Holder(NamedTuple):
@@ -54,11 +56,13 @@ class Holder(NamedTuple):
         problem: why it is neither a user nor a node, to follow "the certificate".
         is_shut_out: nothing is served to it, whether rights are on or off, and whatever token it has. A
             JOINING one may still ask for its id.
+        device: the one that it names. If `name` is ANONYMOUS, its user is the one that covers this name.
     """
 
     name: str = ANONYMOUS
     problem: str = ""
     is_shut_out: bool = False
+    device: str = ""
 
 
 class Trust(NamedTuple):
@@ -93,6 +97,7 @@ class Trust(NamedTuple):
             ids=self._ids([*common[-1:], *dns]),
             why_no_node=why_no_node,
             why_no_user=why_no_user,
+            device_uris=tuple(uri for kind, uri in others if kind == "URI" and uri.startswith(URI_START)),
         )
 
     def end_of(self, fields: Fields) -> float:
@@ -123,14 +128,28 @@ def identify(certificate: Certificate, members: Mapping[int, str], revoked: Coll
         return _as_node(certificate, members)
     if certificate.why_no_user:
         return Holder(problem=certificate.why_no_user, is_shut_out=True)
-    name = certificate.common_name
-    if NAME.fullmatch(name):
+    if certificate.device_uris:
+        return _as_device(certificate.device_uris)
+    return _by_common_name(certificate.common_name)
+
+
+def _by_common_name(name: str) -> Holder:
+    if USER_NAME.fullmatch(name):
         return Holder(name)
     found = f"the common name {name[:80]!r}" if name else "no common name"
     return Holder(
         problem=f"has {found}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -: get one with such a"
-        " common name, or use an API token"
+        " common name, or use an API token. A device needs a user with * that covers its name",
+        device="" if name_problem(name) else name,
     )
+
+
+def _as_device(uris: Sequence[str]) -> Holder:
+    """The common name never counts, not even if the URI is wrong: it might give more."""
+    user, device = named_in(uris[0])
+    if problem := "there are several" if len(uris) > 1 else name_problem(device, user):
+        return Holder(problem=f"needs one URI {URI_START}USER:DEVICE, but {problem}")
+    return Holder(user or ANONYMOUS, device=device)
 
 
 def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:

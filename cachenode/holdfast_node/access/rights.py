@@ -83,12 +83,13 @@ def keys_of(op: Op, skip: int) -> KeyRange:
 
 
 class Grants:
-    """All rights of one caller, with its name filled in."""
+    """All rights of one caller, with its name filled in. device: the document that DEVICE gives it."""
 
-    __slots__ = ("_by_namespace", "is_admin", "may_monitor", "rights")
+    __slots__ = ("_by_namespace", "device", "is_admin", "may_monitor", "rights")
 
     def __init__(self, name: str, rights: Iterable[pb.Right]) -> None:
         self.rights = [(r.permission, r.namespace, r.prefix.replace(CALLER, name.encode())) for r in rights]
+        self.device = name
         self.is_admin = (ADMIN, ALL, b"") in self.rights
         self.may_monitor = self.is_admin or (MONITOR, ALL, b"") in self.rights
         self._by_namespace = {

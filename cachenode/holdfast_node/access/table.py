@@ -13,11 +13,11 @@ decoded only when it is needed. changes.py decides which changes are allowed.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.device_names import USER_NAME, name_problem
 from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
 
@@ -28,7 +28,6 @@ ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR
 DEVICE = pb.Right.PERMISSION_DEVICE
 ALL: Final = "*"
 CALLER: Final = b"{user}"
-NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 
 BUILT_IN_ROLES: Final = {
     name: pb.Role(name=name, rights=[pb.Right(permission=each, namespace=ALL) for each in permissions])
@@ -95,9 +94,21 @@ class AccessTable(NamedTuple):
 
     def user_of(self, name: str) -> pb.User | None:
         """The user of this name, or else the longest one with `*` that covers it."""
-        if not NAME.fullmatch(name):
+        return self._covering(name) if USER_NAME.fullmatch(name) else None
+
+    def user_of_device(self, device: str, user: str = "") -> pb.User | None:
+        """The user that a device's credential names, or else the one that covers the device's name."""
+        if name_problem(device, user):
             return None
-        patterns = (name[:length] + ALL for length in range(len(name), -1, -1))
+        return self.user_named(user) if user else self._covering(device)
+
+    def user_named(self, name: str) -> pb.User | None:
+        """As `user_of`, but the name may be that of a user with `*`."""
+        user: pb.User | None = self.get(USER, name)
+        return self.user_of(name) if user is None else user
+
+    def _covering(self, name: str) -> pb.User | None:
+        patterns = (name[:length] + ALL for length in range(min(len(name), 63), -1, -1))
         found = name if USER + name in self.rows else next((p for p in patterns if USER + p in self.rows), "")
         user: pb.User | None = self.get(USER, found)
         return user
@@ -106,3 +117,7 @@ class AccessTable(NamedTuple):
         """Of all its roles."""
         roles = (self.get(ROLE, name) for name in user.roles)
         return [right for role in roles if role is not None for right in role.rights]
+
+    def device_rights_of(self, user: pb.User) -> list[pb.Right]:
+        """All that a credential of the user has if it names a device."""
+        return [right for right in self.rights_of(user) if right.permission == DEVICE]

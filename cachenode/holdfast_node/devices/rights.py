@@ -23,7 +23,7 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     }[method]  # fmt: skip
     if is_permitted:
         return False
-    is_own = name == caller.name and grants.is_device_in(namespace)
+    is_own = name == grants.device and grants.is_device_in(namespace)
     field = _beyond_a_device(method, request) if is_own else "device"
     if not field:
         return True

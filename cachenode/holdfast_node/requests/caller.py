@@ -17,6 +17,7 @@ import hashlib
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote, unquote
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import ShardMap
@@ -88,8 +89,8 @@ class Caller:
             return _forwarded(self._credentials.acting_for)
         if self._credentials.authorization is not None:
             return Claim.of_authorization(self._credentials.authorization)
-        name = self._connected_as()
-        return _NOBODY if name == ANONYMOUS else Claim(name)
+        name, device = self._connected_as(), self._credentials.holder.device
+        return _NOBODY if name == ANONYMOUS and not device else Claim(name, device=device)
 
     def _connected_as(self) -> str:
         return LOCAL if self._credentials.is_local else self._credentials.holder.name
@@ -148,14 +149,22 @@ class Caller:
     def name(self) -> str:
         return self._gate.identify(self.claim).name
 
+    @property
+    def device(self) -> str:
+        """The one that its credential names; empty: none."""
+        return self._gate.identify(self.claim).device
+
     def vouched(self) -> str:
-        """The caller as this node has checked it, for a node that the call is forwarded to."""
-        if self.claim is _NOBODY:
+        """The caller as this node has checked it, for a node that the call is forwarded to.
+
+        USER[/DEVICE]:TOKEN_ID[:cleared]. To a node that knows no such devices, USER/DEVICE is no user.
+        """
+        claim = self.claim
+        if claim is _NOBODY:
             return ANONYMOUS
-        name = self.name
-        return (
-            ANONYMOUS if name == ANONYMOUS else f"{name}:{self.claim.token_id}{_CLEARED * self._is_cleared}"
-        )
+        found = self._gate.identify(claim)
+        name = f"{claim.name}/{quote(found.device, safe='')}" if found.device else found.name
+        return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
 
     def batch_key(self, namespace: str) -> tuple[str, str]:
         """Callers with the same key have the same rights and audit records. It begins with `vouched`."""
@@ -168,7 +177,8 @@ class Caller:
         """Its rights. act: what it has asked for, for the audit log."""
         found = self._gate.identify(self.claim)
         if found.grants is None:
-            if self.claim is _NOBODY and self._credentials.holder.problem:
+            is_by_certificate = not (self.claim.token_id or self.is_node)
+            if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.problem:
                 raise self.refused_certificate({"act": act})
             raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
         if found.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
@@ -177,9 +187,8 @@ class Caller:
 
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
         """The recorded refusal of a known caller."""
-        message = (
-            f"user {self.name} may not {what}: ask an administrator; `holdfast auth whoami` shows its rights"
-        )
+        who = f"device {self.device!r}" if self.device else f"user {self.name}"
+        message = f"{who} may not {what}: ask an administrator; `holdfast auth whoami` shows its rights"
         return self._refused(Reason.PERMISSION_DENIED, message, fields)
 
     def refused_certificate(self, fields: dict[str, Any]) -> HoldfastError:
@@ -235,6 +244,8 @@ class Caller:
 
     def _who(self) -> dict[str, Any]:
         who = {"user": self.name, "token": self.claim.token_id or None, "peer": self._credentials.peer}
+        if self.device:
+            who["device"] = self.device
         return who | {"certificate": self.keys[0]} if self.keys and not self.has_node_secret else who
 
     def recorder(self, event: str) -> Callable[[dict[str, Any]], None]:
@@ -248,7 +259,7 @@ class Caller:
     def writing(self, namespace: str, ops: list[Op], skip: int, done: WriteDone) -> tuple[WriteDone, str]:
         """`done` and `author` for `Shard.write`, by the settings of the namespace. Raises as `recorder`."""
         settings = self._gate.settings_of(namespace)
-        author = self.name if settings.keep_authors else ""
+        author = "/".join(filter(None, (self.name, self.device))) if settings.keep_authors else ""
         if not settings.audit_writes:
             return done, author
         record = self.recorder("write")
@@ -272,7 +283,8 @@ class Caller:
 
 def _forwarded(text: str) -> Claim:
     name, _, token_id = text.partition(":")
-    return Claim(name or ANONYMOUS, token_id)
+    name, _, device = name.partition("/")
+    return Claim(name or ANONYMOUS, token_id, None, device and unquote(device))
 
 
 def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from holdfast_node.devices.fleet_watch import FleetCall, keys_request
 from holdfast_node.devices.rights import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
-from holdfast_node.feature_levels import DEVICES_LEVEL, VERSIONS_LEVEL
+from holdfast_node.feature_levels import DEVICE_CREDENTIALS_LEVEL, DEVICES_LEVEL, VERSIONS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
@@ -83,7 +83,8 @@ class DevicesService:
         is_device = context.gate.is_active and authorize(caller, namespace, method, request)
         if context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
-        if context.feature_level < DEVICES_LEVEL:
+        level = context.feature_level
+        if level < DEVICES_LEVEL or (level < DEVICE_CREDENTIALS_LEVEL and is_device and caller.device):
             raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
         space = self._core.namespaces.get(namespace)
         if space is not None and Eviction(space.eviction).evicts:

@@ -81,6 +81,7 @@ def whoami(options: Options) -> None:
     found = ask(options, "WhoAmI")
     if not options.is_json:
         by = f", by token {found['token_id']}" if found["token_id"] else ""
+        by += f", only for device {found['device']!r}" if found["device"] else ""
         note(
             (f"user {found['user']}{by}" if found["user"] else "no user")
             + ("" if found["enabled"] else "; rights are off")

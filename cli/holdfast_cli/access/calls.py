@@ -39,6 +39,8 @@ def change(options: Options, method: str, done: str, **request: Any) -> Fields:
         return found
     note(done if found["changed"] else "no change: it was so before")
     if "secret" in found:
+        if found["device"]:
+            note(f"it reaches only the document of device {found['device']!r}, as user {found['user']}")
         note(
             f"token {found['id']} expires {time_text(found['expires_ms']) or 'never'}. It is shown only once:"
         )

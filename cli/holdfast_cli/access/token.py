@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
-import click
+import sys
+from pathlib import Path
 
-from holdfast_cli.access.calls import Fields, ask, change, print_rows, time_text
-from holdfast_cli.commands import Options, cluster_options, noun, verb
+import click
+from holdfast._shared.device_names import SignedToken, id_of, revocation_key
+
+from holdfast_cli.access import signing
+from holdfast_cli.access.calls import Fields, ask, change, note_behind, print_rows, time_text
+from holdfast_cli.access.device_options import device_options, names_of
+from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.output import count_text, json_line, print_json
 from holdfast_cli.parameters import MILLISECONDS
 
 _CREATE = """
 # A token of the user billing for 90 days, in a private file
 $ (umask 077; holdfast token create billing > billing.token)
+
+# For one device, and for a fleet of any size. The user lamps has the permission device
+$ holdfast token create lamps --device a4:cf:12:00:00:01
+$ (umask 077; holdfast token create lamps --devices names.txt --key lamps.key > tokens.jsonl)
 
 # Locked out? On any node, as the owner of its data directory
 $ holdfast token create admin --endpoints unix:/var/lib/holdfast/data/admin.sock
@@ -30,9 +41,10 @@ def register(root: click.Group) -> None:
 def _print(options: Options, found: Fields | list[Fields]) -> None:
     def rows(token: Fields) -> list[tuple[str, ...]]:
         times = time_text(token["created_ms"]), time_text(token["expires_ms"]) or "never"
-        return [(token["id"], token["user"], *times, token["description"])]
+        device = "(many)" if token["signs"] else token["device"]
+        return [(token["id"], token["user"], *times, token["description"], device)]
 
-    print_rows(options, found, ("ID", "USER", "CREATED", "EXPIRES", "DESCRIPTION"), rows)
+    print_rows(options, found, ("ID", "USER", "CREATED", "EXPIRES", "DESCRIPTION", "DEVICE"), rows)
 
 
 def _id(text: str) -> str:
@@ -43,18 +55,58 @@ def _id(text: str) -> str:
 @click.argument("user")
 @click.option("--ttl", metavar="DURATION|never", default="90d", help="When it expires. Default: 90d.")
 @click.option("--description", default="", help="What it is for.")
+@device_options
+@click.option(
+    "--key", type=click.Path(path_type=Path, dir_okay=False),
+    help="Sign the tokens of devices with the key in this file, which is made if it is missing.",
+)  # fmt: skip
 @cluster_options
-def create(options: Options, user: str, ttl: str, description: str) -> None:
-    """Creates a token with the rights of a user, and prints it once."""
+def create(
+    options: Options, user: str, ttl: str, description: str, device: str | None, devices: Path | None,
+    key: Path | None,
+) -> None:  # fmt: skip
+    """Creates a token with the rights of a user, and prints it once.
+
+    With --devices it prints a line of JSON for each device. These tokens are signed, and so is one with
+    --key: the cluster stores only the public key, however many there are. All tokens of a key expire
+    together, and each use of the key extends them.
+    """
     ttl_ms = 0 if ttl == "never" else MILLISECONDS.convert(ttl, None, None)
-    change(
-        options,
-        "CreateToken",
-        f"a token of {user} is created",
-        user=user,
-        ttl_ms=ttl_ms,
-        description=description,
-    )
+    request: Fields = {"user": user, "ttl_ms": ttl_ms, "description": description}
+    names, done = names_of(user, device, devices), f"a token of {user} is created"
+    if not names:
+        if key is not None:
+            raise click.UsageError("--key signs the tokens of devices: add --device or --devices")
+        change(options, "CreateToken", done, **request)
+    elif devices is None and key is None:
+        change(options, "CreateDeviceToken", done, device=device, **request)
+    else:
+        _create_signed(options, request, names, signing.Signer(key), as_lines=devices is not None)
+
+
+def _create_signed(
+    options: Options, request: Fields, names: list[str], signer: signing.Signer, *, as_lines: bool
+) -> None:
+    options.note_cluster()
+    token_id = id_of(signer.public_key)
+    revoked = {row["key"] for row in ask(options, "ListRevocations")["revocations"]}
+    for name in names if revoked else ():
+        if revocation_key(token_id, name) in revoked:
+            raise CommandError(f"this key's token of {name!r} is revoked: create another without --key")
+    answer = ask(options, "CreateDeviceToken", writes=True, public_key=signer.public_key, **request)
+    found = answer["change"] | answer["token"]
+    if as_lines:
+        rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
+        sys.stdout.buffer.writelines(f"{json_line(row)}\n".encode() for row in rows)
+        sys.stdout.buffer.flush()
+    elif options.is_json:
+        print_json(found | {"device": names[0], "secret": signer.token(names[0])})
+    else:
+        click.echo(signer.token(names[0]))
+    if not options.is_json:
+        until = time_text(found["expires_ms"]) or "never"
+        note(f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}")
+        note_behind(found)
 
 
 @click.option("--user", help="Only those of this user.")
@@ -76,7 +128,12 @@ def show(options: Options, token_id: str) -> None:
 def _register_revoke(group: click.Group, name: str) -> None:
     @verb(group, name, f"# End a token\n$ holdfast token {name} 3f9c2a7b10d4e865")
     @click.argument("token_id", metavar="ID")
+    @click.option("--device", metavar="NAME", help="Of signed tokens with this id, only this device's.")
+    @click.option("--all-devices", is_flag=True, help="All signed tokens with this id, and their key.")
     @cluster_options
-    def revoke(options: Options, token_id: str) -> None:
+    def revoke(options: Options, token_id: str, device: str | None, all_devices: bool) -> None:
         """Ends a token, also on open connections. revoke and delete do the same."""
-        change(options, "RevokeToken", f"token {_id(token_id)} is revoked", id=_id(token_id))
+        if device is None and not all_devices and (signed := SignedToken.parse(token_id.strip())):
+            device = signed.device
+        done = f"token {_id(token_id)}{f' of device {device!r}' if device else ''} is revoked"
+        change(options, "RevokeToken", done, id=_id(token_id), device=device, all_devices=all_devices)

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import os
 import re
 import secrets
-from collections.abc import Sequence
+import sys
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
+from holdfast._shared.device_names import URI_START, USER_NAME, named_in, uri_of
 from holdfast._shared.network.credentials import FILE_BYTES_MAX
 from holdfast._shared.network.x509 import fields_of
 
@@ -28,6 +31,7 @@ from holdfast_cli.safe_files import replace_file
 BACKDATED = timedelta(hours=1)
 """A certificate is valid so long before it was made, for machines whose clock is behind."""
 _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
+COMMON_NAME_BYTES_MAX = 64
 _PEM = serialization.Encoding.PEM
 
 
@@ -38,6 +42,18 @@ class Authority:
         self.folder = folder
         self.bundle = folder / "ca.crt"
         self.key_file = folder / "ca.key"
+        self._batch_signer: tuple[x509.Certificate, Any] | None = None
+
+    @contextlib.contextmanager
+    def batch(self) -> Iterator[None]:
+        """For many certificates: reads the CA once, and syncs the disk at the end."""
+        self._batch_signer = self._signer()
+        try:
+            yield
+        finally:
+            self._batch_signer = None
+            if sys.platform != "win32":
+                os.sync()
 
     def create(self, valid_for: timedelta) -> None:
         """Makes a CA that signs from now on. Earlier ones stay trusted."""
@@ -65,12 +81,27 @@ class Authority:
         self, stem: str, name: str, hosts: Sequence[str], valid_for: timedelta, now: datetime | None = None
     ) -> Path:
         """Writes STEM.crt and STEM.key: for a node if there are hosts, otherwise for a client."""
-        ca, ca_key = self._signer()
+        return self._issue(stem, name, [*map(_host, hosts)], valid_for, now, is_node=bool(hosts))
+
+    def issue_for_device(self, stem: str, user: str, device: str, valid_for: timedelta) -> Path:
+        """As `issue`. user: empty for the one that covers the device's name."""
+        name = device
+        if USER_NAME.fullmatch(device) or len(device.encode()) > COMMON_NAME_BYTES_MAX:
+            # With a space it is no user's name, which a node that does not read the URI would take it for.
+            name = f"device {device}".encode()[:COMMON_NAME_BYTES_MAX].decode(errors="ignore")
+        uri = x509.UniformResourceIdentifier(uri_of(user, device))
+        return self._issue(stem, name, [uri], valid_for, None, is_node=False)
+
+    def _issue(
+        self, stem: str, name: str, others: list[x509.GeneralName], valid_for: timedelta,
+        now: datetime | None, *, is_node: bool,
+    ) -> Path:  # fmt: skip
+        ca, ca_key = self._batch_signer or self._signer()
         key, now = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
         if ca.not_valid_after_utc <= now:
             raise CommandError(f"the CA in {self.folder} has expired: run `holdfast certs ca --rotate`")
         until = min(now + valid_for, ca.not_valid_after_utc)
-        usages = [Usage.SERVER_AUTH, Usage.CLIENT_AUTH] if hosts else [Usage.CLIENT_AUTH]
+        usages = [Usage.SERVER_AUTH, Usage.CLIENT_AUTH] if is_node else [Usage.CLIENT_AUTH]
         builder = (
             _builder(_name(name), ca.subject, key, now - BACKDATED, until, is_ca=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -78,11 +109,11 @@ class Authority:
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False
             )
         )
-        if hosts:
-            builder = builder.add_extension(x509.SubjectAlternativeName(map(_host, hosts)), critical=False)
+        if others:
+            builder = builder.add_extension(x509.SubjectAlternativeName(others), critical=False)
         certificate, file = builder.sign(ca_key, hashes.SHA256()), self.folder / f"{stem}.crt"
-        _write_key(self.folder / f"{stem}.key", key)
-        _write_certificates(file, [certificate])
+        _write_key(self.folder / f"{stem}.key", key, syncs=not self._batch_signer)
+        _write_certificates(file, [certificate], syncs=not self._batch_signer)
         return file
 
     def _signer(self) -> tuple[x509.Certificate, Any]:
@@ -119,11 +150,13 @@ def describe(file: Path) -> list[dict[str, Any]]:
 
 def _fields(certificate: x509.Certificate) -> dict[str, Any]:
     found: dict[type, Any] = {type(each.value): each.value for each in certificate.extensions}
-    hosts = [str(name.value) for name in found.get(x509.SubjectAlternativeName, ())]
+    others = [str(name.value) for name in found.get(x509.SubjectAlternativeName, ())]
+    hosts = [name for name in others if not name.startswith(URI_START)]
+    user, device = next((named_in(name) for name in others if name.startswith(URI_START)), (None, None))
     is_ca = x509.BasicConstraints in found and found[x509.BasicConstraints].ca
     start, end, now = certificate.not_valid_before_utc, certificate.not_valid_after_utc, datetime.now(UTC)
     return {
-        "kind": "ca" if is_ca else "node" if hosts else "client",
+        "kind": "ca" if is_ca else "device" if device is not None else "node" if hosts else "client",
         "name": _name_text(certificate.subject),
         "hosts": hosts,
         "issuer": _name_text(certificate.issuer),
@@ -131,6 +164,8 @@ def _fields(certificate: x509.Certificate) -> dict[str, Any]:
         "valid_until": end.isoformat(),
         "state": "not valid yet" if now < start else "expired" if now > end else "valid",
         "key": fields_of(certificate.public_bytes(serialization.Encoding.DER)).key,
+        "user": user,
+        "device": device,
     }
 
 
@@ -177,11 +212,11 @@ def _builder(
     )
 
 
-def _write_certificates(file: Path, certificates: Sequence[x509.Certificate]) -> None:
-    replace_file(file, b"".join(certificate.public_bytes(_PEM) for certificate in certificates), 0o644)
+def _write_certificates(file: Path, certificates: Sequence[x509.Certificate], *, syncs: bool = True) -> None:
+    data = b"".join(certificate.public_bytes(_PEM) for certificate in certificates)
+    replace_file(file, data, 0o644, syncs=syncs)
 
 
-def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
-    replace_file(
-        file, key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    )
+def _write_key(file: Path, key: ec.EllipticCurvePrivateKey, *, syncs: bool = True) -> None:
+    data = key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    replace_file(file, data, syncs=syncs)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -10,11 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import click
+from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
 
 from holdfast_cli.access.calls import ask, change, print_rows, time_text
+from holdfast_cli.access.device_options import device_options, names_of
 from holdfast_cli.certs import authority
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
-from holdfast_cli.output import print_json, print_table
+from holdfast_cli.output import count_text, print_json, print_json_line, print_table
 from holdfast_cli.safe_files import locked
 
 NODE_NAME = "holdfast-node"
@@ -47,6 +50,10 @@ $ holdfast certs node --file cache-4 cache-4.example.com
 _CLIENT = """
 # Make ./certs/billing.crt and billing.key
 $ holdfast certs client billing
+
+# For one device, and for a fleet. The user lamps has the permission device
+$ holdfast certs client lamps --device a4:cf:12:00:00:01
+$ holdfast certs client lamps --devices names.txt > files.jsonl
 """
 
 _RENEW = """
@@ -148,15 +155,38 @@ def node(
 
 
 @click.argument("name")
+@device_options
 @_days_option
 @_replace_option
 @_folder_option
 @output_option
-def client(options: Options, name: str, days: int, replace: bool, folder: Path) -> None:
-    """Makes the certificate of a client: NAME.crt and NAME.key."""
-    if name.lower().startswith(NODE_NAME):
+def client(
+    options: Options, name: str, device: str | None, devices: Path | None, days: int, replace: bool,
+    folder: Path,
+) -> None:  # fmt: skip
+    """Makes the certificate of the user NAME: NAME.crt and NAME.key.
+
+    A NAME that no user can have is that of a device, whose user is the one with * that covers it. The files
+    of a device get a name that suits every file system. With --devices it prints a line of JSON for each, and
+    keeps the files that exist.
+    """
+    names = names_of(name, device, devices)
+    if devices is not None:
+        _issue_many(options, folder, name, names, days, replace)
+    elif device is not None:
+        _print(options, [_issue_for_device(folder, name, device, days, replace)])
+    elif USER_PATTERN.fullmatch(name):
+        raise click.UsageError(f"{name} stands for many: add --device NAME or --devices FILE")
+    elif not (USER_NAME.fullmatch(name) or "/" in name or name_problem(name)):
+        _print(options, [_issue_for_device(folder, "", name, days, replace)])
+        if not options.is_json:
+            note(
+                f"no user can have the name {name!r}, so the certificate reaches only this device's document"
+            )
+    elif name.lower().startswith(NODE_NAME):
         raise click.UsageError(f"names that start with {NODE_NAME} are for nodes: choose another one")
-    _print(options, [_issue(folder, name, name, (), days, replace)])
+    else:
+        _print(options, [_issue(folder, name, name, (), days, replace)])
 
 
 @click.argument("names", nargs=-1)
@@ -169,7 +199,9 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
         named = [folder / f"{_checked(Path(name).name.removesuffix('.crt'))}.crt" for name in names]
         old = {file: authority.describe(file)[0] for file in named or _files_in(folder)}
         issued = [
-            signer.issue(file.stem, fields["name"], fields["hosts"], timedelta(days))
+            signer.issue_for_device(file.stem, fields["user"], fields["device"], timedelta(days))
+            if fields["kind"] == "device"
+            else signer.issue(file.stem, fields["name"], fields["hosts"], timedelta(days))
             for file, fields in old.items()
             if fields["kind"] != "ca"
         ]
@@ -245,10 +277,43 @@ def _checked(stem: str) -> str:
 
 def _issue(folder: Path, stem: str, name: str, hosts: tuple[str, ...], days: int, replace: bool) -> Path:
     with _opened(folder) as signer:
-        for file in (folder / f"{_checked(stem)}.crt", folder / f"{stem}.key"):
-            if file.exists() and not replace:
-                raise CommandError(f"{file} exists; --replace replaces it")
-        return signer.issue(stem, name, hosts, timedelta(days))
+        return signer.issue(_free(folder, _checked(stem), replace), name, hosts, timedelta(days))
+
+
+def _free(folder: Path, stem: str, replace: bool) -> str:
+    for file in (folder / f"{stem}.crt", folder / f"{stem}.key"):
+        if file.exists() and not replace:
+            raise CommandError(f"{file} exists; --replace replaces it")
+    return stem
+
+
+def _stem_of(user: str, device: str) -> str:
+    """The hash keeps names apart that differ in case, in special characters, or only at their end."""
+    readable = re.sub("[^A-Za-z0-9]+", "-", device)[:47].strip("-") or "device"
+    return f"{readable}-{hashlib.sha256(f'{user}/{device}'.encode()).hexdigest()[:16]}"
+
+
+def _issue_for_device(folder: Path, user: str, device: str, days: int, replace: bool) -> Path:
+    with _opened(folder) as signer:
+        stem = _free(folder, _stem_of(user, device), replace)
+        return signer.issue_for_device(stem, user, device, timedelta(days))
+
+
+def _issue_many(
+    options: Options, folder: Path, user: str, names: list[str], days: int, replace: bool
+) -> None:
+    """The key is written before the certificate, so a second run completes an interrupted one."""
+    made = 0
+    with _opened(folder) as signer, signer.batch():
+        for device in names:
+            file = folder / f"{_stem_of(user, device)}.crt"
+            if is_new := replace or not (file.exists() and file.stat().st_size):
+                signer.issue_for_device(file.stem, user, device, timedelta(days))
+            made += is_new
+            key_file = str(file.with_suffix(".key"))
+            print_json_line({"device": device, "file": str(file), "key_file": key_file, "created": is_new})
+    if not options.is_json:
+        note(f"made {count_text(made, 'certificate')}, and kept {len(names) - made}")
 
 
 def _print(options: Options, files: Iterable[Path]) -> None:
@@ -259,7 +324,14 @@ def _print(options: Options, files: Iterable[Path]) -> None:
     print_table(
         ("FILE", "NAME", "HOSTS", "ISSUER", "UNTIL", "STATE"),
         [
-            (r["file"], r["name"], ",".join(r["hosts"]), r["issuer"], r["valid_until"][:10], r["state"])
+            (
+                r["file"],
+                r["device"] or r["name"],
+                ",".join(r["hosts"]),
+                r["issuer"],
+                r["valid_until"][:10],
+                r["state"],
+            )
             for r in rows
         ],
     )

@@ -13,8 +13,10 @@ import re
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
-DEVICE_BYTES_MAX: Final = 512
-"""Ditto allows the most: 256 characters of Latin-1. AWS and Azure allow 128 of ASCII."""
+from holdfast._redaction import has_token
+
+DEVICE_BYTES_MAX: Final = 768
+"""Ditto allows the most: 256 UTF-16 units, each up to 3 bytes in UTF-8. AWS and Azure allow 128 of ASCII."""
 USER_NAME: Final = re.compile(r"[A-Za-z0-9._@-]{1,64}")
 USER_PATTERN: Final = re.compile(r"[A-Za-z0-9._@-]{0,63}\*")
 URI_START: Final = "holdfast:device:"
@@ -30,6 +32,8 @@ def name_problem(device: str, user: str = "") -> str:
         return f"the name {device[:80]!r} has a control character, or is not UTF-8"
     if not 0 < (size := len(device.encode())) <= DEVICE_BYTES_MAX:
         return f"the name {device[:80]!r} has {size} bytes, and that of a device has 1 to {DEVICE_BYTES_MAX}"
+    if has_token(device):
+        return "the name of the device contains an API token"
     if user.endswith("*") and not device.startswith(user[:-1]):
         return f"the user {user} does not cover the name {device[:80]!r}: give a user without *"
     return ""
@@ -76,3 +80,8 @@ def signed_bytes(device: str) -> bytes:
 def id_of(public_key: bytes) -> str:
     """The id of all tokens that a key signs. It is the same in every cluster."""
     return hashlib.sha256(public_key).hexdigest()[:16]
+
+
+def revocation_key(token_id: str, device: str) -> str:
+    """Stands for one signed token among the revoked keys."""
+    return hashlib.sha256(f"{token_id}/{device}".encode()).hexdigest()

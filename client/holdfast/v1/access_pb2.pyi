@@ -4,6 +4,7 @@ isort:skip_file
 Users, roles, API tokens and revoked certificates. Needs feature level 2.
 
 A caller is known by the metadata `authorization: Bearer TOKEN`, or else by the common name of its certificate.
+Either may also name a device. It then has only the permission DEVICE of its user, for the document of that name.
 """
 
 from collections import abc as _abc
@@ -44,8 +45,8 @@ class Right(_message.Message):
         PERMISSION_MONITOR: Right._Permission.ValueType  # 4
         """To see nodes, shards, plans and metrics. Only on "*", without a prefix."""
         PERMISSION_DEVICE: Right._Permission.ValueType  # 5
-        """The device document that has the caller's name: to write `reported`, and read all but `labels`. No key. Without a
-        prefix.
+        """The document of the device that the caller's credential names, or else that of the caller's name: to write
+        `reported`, and read all but `labels`. No key. Without a prefix.
         """
 
     class Permission(_Permission, metaclass=_PermissionEnumTypeWrapper): ...
@@ -59,8 +60,8 @@ class Right(_message.Message):
     PERMISSION_MONITOR: Right.Permission.ValueType  # 4
     """To see nodes, shards, plans and metrics. Only on "*", without a prefix."""
     PERMISSION_DEVICE: Right.Permission.ValueType  # 5
-    """The device document that has the caller's name: to write `reported`, and read all but `labels`. No key. Without a
-    prefix.
+    """The document of the device that the caller's credential names, or else that of the caller's name: to write
+    `reported`, and read all but `labels`. No key. Without a prefix.
     """
 
     PERMISSION_FIELD_NUMBER: _builtins.int
@@ -146,6 +147,8 @@ class ApiToken(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_MS_FIELD_NUMBER: _builtins.int
     SHA256_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
+    SIGNS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """No secret: it is the part of the token between the underscores."""
     user: _builtins.str
@@ -154,7 +157,11 @@ class ApiToken(_message.Message):
     """Ms since 1970. expires_ms 0: never."""
     expires_ms: _builtins.int
     sha256: _builtins.bytes
-    """Of the token. Stored, but not listed."""
+    """Of the token, or of the public key if it `signs`. Stored, but not listed."""
+    device: _builtins.str
+    """The only device that it reaches. Empty: it has all rights of the user, unless it `signs`."""
+    signs: _builtins.bool
+    """It stands for all tokens that a key has signed. Each names one device."""
     def __init__(
         self,
         *,
@@ -164,10 +171,12 @@ class ApiToken(_message.Message):
         created_ms: _builtins.int = ...,
         expires_ms: _builtins.int = ...,
         sha256: _builtins.bytes = ...,
+        device: _builtins.str = ...,
+        signs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "id", b"id", "sha256", b"sha256", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "device", b"device", "expires_ms", b"expires_ms", "id", b"id", "sha256", b"sha256", "signs", b"signs", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -175,7 +184,7 @@ Global___ApiToken: _TypeAlias = ApiToken  # noqa: Y015
 
 @_typing.final
 class Revocation(_message.Message):
-    """A public key whose certificates are refused, with those that it has signed."""
+    """A public key whose certificates are refused, with those that it has signed. Signed tokens are listed here too."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -298,12 +307,15 @@ class WhoAmIResponse(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     TOKEN_ID_FIELD_NUMBER: _builtins.int
     RIGHTS_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
     enabled: _builtins.bool
     """False: rights are off, and everyone may do everything."""
     user: _builtins.str
     """Empty: unknown."""
     token_id: _builtins.str
     """Empty: the caller sent no token."""
+    device: _builtins.str
+    """The device that the credential names. Empty: none."""
     @_builtins.property
     def rights(self) -> _containers.RepeatedCompositeFieldContainer[Global___Right]: ...
     def __init__(
@@ -313,10 +325,11 @@ class WhoAmIResponse(_message.Message):
         user: _builtins.str = ...,
         token_id: _builtins.str = ...,
         rights: _abc.Iterable[Global___Right] | None = ...,
+        device: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["enabled", b"enabled", "rights", b"rights", "token_id", b"token_id", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "enabled", b"enabled", "rights", b"rights", "token_id", b"token_id", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -824,7 +837,9 @@ class CreateTokenRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     user: _builtins.str
-    """The name of a user, or one that a user with `*` covers."""
+    """The name of a user, or one that a user with `*` covers. If no user can have this name, the token is that of
+    the device with it, as from CreateDeviceToken.
+    """
     ttl_ms: _builtins.int
     """At most 100 years. 0: it never expires."""
     description: _builtins.str
@@ -873,19 +888,93 @@ class CreateTokenResponse(_message.Message):
 Global___CreateTokenResponse: _TypeAlias = CreateTokenResponse  # noqa: Y015
 
 @_typing.final
+class CreateDeviceTokenRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    """It must have the permission DEVICE. With `*` at its end, it covers only devices whose name starts so."""
+    ttl_ms: _builtins.int
+    """As in CreateTokenRequest."""
+    description: _builtins.str
+    device: _builtins.str
+    """One token for this device: 1..768 bytes without control characters."""
+    public_key: _builtins.bytes
+    """An Ed25519 key of 32 bytes, whose holder signs any number of tokens (docs/design/access.md). If the key is known,
+    all its tokens get the later of the two expiries.
+    """
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        ttl_ms: _builtins.int = ...,
+        description: _builtins.str = ...,
+        device: _builtins.str = ...,
+        public_key: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "public_key", b"public_key", "subject", b"subject"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "device", b"device", "public_key", b"public_key", "subject", b"subject", "ttl_ms", b"ttl_ms", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_subject: _TypeAlias = _typing.Literal["device", "public_key"]  # noqa: Y015
+    _WhichOneofArgType_subject: _TypeAlias = _typing.Literal["subject", b"subject"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_subject) -> _WhichOneofReturnType_subject | None: ...
+
+Global___CreateDeviceTokenRequest: _TypeAlias = CreateDeviceTokenRequest  # noqa: Y015
+
+@_typing.final
+class CreateDeviceTokenResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGE_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    SECRET_FIELD_NUMBER: _builtins.int
+    secret: _builtins.str
+    """As in CreateTokenResponse. Empty for a key."""
+    @_builtins.property
+    def change(self) -> Global___AccessChange: ...
+    @_builtins.property
+    def token(self) -> Global___ApiToken: ...
+    def __init__(
+        self,
+        *,
+        change: Global___AccessChange | None = ...,
+        token: Global___ApiToken | None = ...,
+        secret: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "secret", b"secret", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CreateDeviceTokenResponse: _TypeAlias = CreateDeviceTokenResponse  # noqa: Y015
+
+@_typing.final
 class RevokeTokenRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
+    DEVICE_FIELD_NUMBER: _builtins.int
+    ALL_DEVICES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
+    device: _builtins.str
+    """A token that `signs` needs one of these: the device whose token ends, or that all end and the key with them."""
+    all_devices: _builtins.bool
     def __init__(
         self,
         *,
         id: _builtins.str = ...,
+        device: _builtins.str = ...,
+        all_devices: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_devices", b"all_devices", "device", b"device", "id", b"id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

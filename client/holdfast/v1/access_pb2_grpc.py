@@ -106,6 +106,11 @@ class AccessStub(object):
                 request_serializer=holdfast_dot_v1_dot_access__pb2.CreateTokenRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_access__pb2.CreateTokenResponse.FromString,
                 _registered_method=True)
+        self.CreateDeviceToken = channel.unary_unary(
+                '/holdfast.v1.Access/CreateDeviceToken',
+                request_serializer=holdfast_dot_v1_dot_access__pb2.CreateDeviceTokenRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_access__pb2.CreateDeviceTokenResponse.FromString,
+                _registered_method=True)
         self.RevokeToken = channel.unary_unary(
                 '/holdfast.v1.Access/RevokeToken',
                 request_serializer=holdfast_dot_v1_dot_access__pb2.RevokeTokenRequest.SerializeToString,
@@ -216,6 +221,13 @@ class AccessServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateDeviceToken(self, request, context):
+        """Needs feature level 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RevokeToken(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -309,6 +321,11 @@ def add_AccessServicer_to_server(servicer, server):
                     servicer.CreateToken,
                     request_deserializer=holdfast_dot_v1_dot_access__pb2.CreateTokenRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_access__pb2.CreateTokenResponse.SerializeToString,
+            ),
+            'CreateDeviceToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateDeviceToken,
+                    request_deserializer=holdfast_dot_v1_dot_access__pb2.CreateDeviceTokenRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_access__pb2.CreateDeviceTokenResponse.SerializeToString,
             ),
             'RevokeToken': grpc.unary_unary_rpc_method_handler(
                     servicer.RevokeToken,
@@ -684,6 +701,33 @@ class Access(object):
             '/holdfast.v1.Access/CreateToken',
             holdfast_dot_v1_dot_access__pb2.CreateTokenRequest.SerializeToString,
             holdfast_dot_v1_dot_access__pb2.CreateTokenResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateDeviceToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Access/CreateDeviceToken',
+            holdfast_dot_v1_dot_access__pb2.CreateDeviceTokenRequest.SerializeToString,
+            holdfast_dot_v1_dot_access__pb2.CreateDeviceTokenResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -4,6 +4,7 @@ isort:skip_file
 Users, roles, API tokens and revoked certificates. Needs feature level 2.
 
 A caller is known by the metadata `authorization: Bearer TOKEN`, or else by the common name of its certificate.
+Either may also name a device. It then has only the permission DEVICE of its user, for the document of that name.
 """
 
 from collections import abc as _abc
@@ -56,6 +57,8 @@ class AccessStub:
     """Refused while a user has the role."""
     ListTokens: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListTokensRequest, _access_pb2.ListTokensResponse]
     CreateToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.CreateTokenRequest, _access_pb2.CreateTokenResponse]
+    CreateDeviceToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.CreateDeviceTokenRequest, _access_pb2.CreateDeviceTokenResponse]
+    """Needs feature level 4."""
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]
     ListRevocations: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListRevocationsRequest, _access_pb2.ListRevocationsResponse]
     RevokeCertificate: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeCertificateRequest, _access_pb2.RevokeCertificateResponse]
@@ -89,6 +92,8 @@ class AccessAsyncStub(AccessStub):
     """Refused while a user has the role."""
     ListTokens: _aio.UnaryUnaryMultiCallable[_access_pb2.ListTokensRequest, _access_pb2.ListTokensResponse]  # type: ignore[assignment]
     CreateToken: _aio.UnaryUnaryMultiCallable[_access_pb2.CreateTokenRequest, _access_pb2.CreateTokenResponse]  # type: ignore[assignment]
+    CreateDeviceToken: _aio.UnaryUnaryMultiCallable[_access_pb2.CreateDeviceTokenRequest, _access_pb2.CreateDeviceTokenResponse]  # type: ignore[assignment]
+    """Needs feature level 4."""
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]  # type: ignore[assignment]
     ListRevocations: _aio.UnaryUnaryMultiCallable[_access_pb2.ListRevocationsRequest, _access_pb2.ListRevocationsResponse]  # type: ignore[assignment]
     RevokeCertificate: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeCertificateRequest, _access_pb2.RevokeCertificateResponse]  # type: ignore[assignment]
@@ -197,6 +202,14 @@ class AccessServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.CreateTokenRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.CreateTokenResponse, _abc.Awaitable[_access_pb2.CreateTokenResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateDeviceToken(
+        self,
+        request: _access_pb2.CreateDeviceTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_access_pb2.CreateDeviceTokenResponse, _abc.Awaitable[_access_pb2.CreateDeviceTokenResponse]]:
+        """Needs feature level 4."""
 
     @_abc_1.abstractmethod
     def RevokeToken(

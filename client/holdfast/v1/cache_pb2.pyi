@@ -3201,7 +3201,7 @@ class KeyChange(_message.Message):
     STAMP_MS_FIELD_NUMBER: _builtins.int
     author: _builtins.str
     """Who made it, and when by the group's clock. Empty and 0 unless the namespace kept authors then. An expiry has
-    no author, and the key's deadline as its time.
+    no author, and the key's deadline as its time. A credential that names a device is USER/DEVICE.
     """
     stamp_ms: _builtins.int
     @_builtins.property

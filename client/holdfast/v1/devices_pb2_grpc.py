@@ -38,7 +38,7 @@ class DevicesStub(object):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -121,7 +121,7 @@ class DevicesServicer(object):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -289,7 +289,7 @@ class Devices(object):
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
     Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
-    1..512 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and

@@ -16,7 +16,7 @@ from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import ANONYMOUS
 from holdfast_node.access.identity import covers
 from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
-from holdfast_node.feature_levels import ACCESS_LEVEL, REVOCATION_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, DEVICE_CREDENTIALS_LEVEL, REVOCATION_LEVEL
 from holdfast_node.node.access_sync import AccessSync
 from holdfast_node.placement.commands import ChangeAccess
 from holdfast_node.requests.call import Call
@@ -35,10 +35,17 @@ _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "SetRole": Change.set_role,
     "DeleteRole": Change.delete_role,
     "CreateToken": Change.create_token,
+    "CreateDeviceToken": Change.create_device_token,
     "RevokeToken": Change.revoke_token,
     "RevokeCertificate": Change.revoke_certificate,
     "UnrevokeCertificate": Change.unrevoke_certificate,
 }
+
+
+def _level_of(key: str, row: bytes) -> int:
+    if key.startswith(TOKEN) and ((token := pb.ApiToken.FromString(row)).device or token.signs):
+        return DEVICE_CREDENTIALS_LEVEL  # an older node would give it all rights of its user
+    return REVOCATION_LEVEL if key.startswith(REVOKED) else ACCESS_LEVEL
 
 
 class AccessWriter:
@@ -54,7 +61,7 @@ class AccessWriter:
 
     async def commit(self, leading: Leading, rows: Rows) -> int:
         """Returns the version that has the rows. Raises HoldfastError."""
-        level = REVOCATION_LEVEL if any(key.startswith(REVOKED) for key in rows) else ACCESS_LEVEL
+        level = max(map(_level_of, rows, rows.values()), default=ACCESS_LEVEL)
         if leading.state.level < level:
             message = f"this needs feature level {level}: run `holdfast cluster upgrade --finalize`"
             raise error(Reason.CONDITION_FAILED, message)
@@ -115,6 +122,7 @@ class AccessService:
             enabled=self._context.gate.enabled,
             user="" if caller.name == ANONYMOUS else caller.name,
             token_id=caller.claim.token_id,
+            device=caller.device,
             rights=[
                 pb.Right(permission=permission, namespace=namespace, prefix=prefix)
                 for permission, namespace, prefix in caller.grants("Access/WhoAmI").rights

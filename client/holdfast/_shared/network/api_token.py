@@ -11,7 +11,7 @@ from typing import Final
 from holdfast.errors import HoldfastError, InvalidTypeError, Reason, error
 
 FILE_BYTES_MAX: Final = 4096
-_TOKEN: Final = re.compile(r"holdfast_[0-9A-Za-z_]{1,200}")
+_TOKEN: Final = re.compile(r"holdfast_[0-9A-Za-z_]{1,2000}")
 
 Metadata = tuple[tuple[str, str], ...]
 

@@ -7,7 +7,10 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from holdfast._shared.device_names import USER_NAME
 from holdfast_cli.app import root
+
+from tests.device_names import NAMES
 
 
 def certs(line):
@@ -54,6 +57,8 @@ def test_keys_are_private_and_no_certificate_outlives_its_ca():
         ("client me", "--replace"),
         ("client ca --replace", "is not 'ca'"),
         ("client ../x", "a name has"),
+        ("client lamp-*", "stands for many"),
+        ("client lamp-* --device pump", "does not cover"),
         ("client holdfast-node", "are for nodes"),
         ("node --id 1 --replace host:7400", "without a port"),
         ("node 10.0.0.256", "no host name or IP address"),
@@ -66,3 +71,39 @@ def test_a_mistake_changes_no_file(line, cause):
 
     assert cause in certs(line).stderr
     assert {file: file.read_bytes() for file in Path("certs").iterdir()} == before
+
+
+def test_a_fleet_gets_its_certificates_with_one_command():
+    """File names differ in more than case. A second run keeps the files, and a renewal keeps the devices."""
+    Path("names").write_bytes("\r\n".join((*NAMES, "", NAMES[0])).encode("utf-8-sig"))
+    first, second = (
+        [*map(json.loads, certs("client lamps --devices names").stdout.splitlines())] for _ in range(2)
+    )
+    certs("renew")
+    shown = [row for row in json.loads(certs("show -o json").stdout) if row["kind"] == "device"]
+
+    assert [(row["device"], row["created"]) for row in first] == [(name, True) for name in NAMES]
+    assert second == [row | {"created": False} for row in first]
+    assert len({row["file"].lower() for row in first}) == len(NAMES)
+    assert {(row["user"], row["device"]) for row in shown} == {("lamps", name) for name in NAMES}
+    assert not any(USER_NAME.fullmatch(row["name"]) for row in shown), "an older node would see a user"
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("", "has no names"),
+        ("deviceId,site\na,b", "line 1: 'deviceId,site' does not look like a name"),
+        ('a\n{"device": "b"}', "line 2"),
+        ("a\nb \n", "line 2"),
+        ("a\nb\tc", "control character"),
+        ("a\n" + "é" * 385, "770 bytes"),
+    ],
+)
+def test_a_wrong_list_of_names_gives_no_device_a_certificate(text, cause):
+    """The message names the line."""
+    Path("names").write_bytes(text.encode())
+    before = set(Path("certs").iterdir())
+
+    assert cause in certs("client lamps --devices names").stderr
+    assert set(Path("certs").iterdir()) == before

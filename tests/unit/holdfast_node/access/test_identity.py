@@ -112,3 +112,23 @@ def test_a_certificate_ends_with_its_key_and_with_its_ca(company, monkeypatch):
         assert identity.identify(certificate, {}, {key}).is_shut_out
     monkeypatch.setattr(identity, "time", SimpleNamespace(time=lambda: time.time() + 6e6))
     assert [company.node.holder(each).is_shut_out for each in (shown, again)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("name", "uris", "user", "device"),
+    [
+        ("a4:cf:12:00:00:01", [], ANONYMOUS, "a4:cf:12:00:00:01"),
+        ("admin", ["holdfast:device:lamps:a4:cf%20%C3%A9"], "lamps", "a4:cf é"),
+        ("admin", ["holdfast:device::lamp-1"], ANONYMOUS, "lamp-1"),
+        ("admin", ["holdfast:device:(node):lamp-1"], ANONYMOUS, ""),
+        ("admin", ["holdfast:device:lamp-1"], ANONYMOUS, ""),
+        ("admin", ["holdfast:device:lamps:%FF"], ANONYMOUS, ""),
+        ("admin", ["holdfast:device:lamps:a", "holdfast:device:lamps:b"], ANONYMOUS, ""),
+    ],
+)
+def test_a_device_is_named_by_a_uri_or_by_a_common_name_that_is_no_users(company, name, uris, user, device):
+    """With such a URI the common name does not count, also if the URI is wrong."""
+    holder = company.holder(name, usages=[CLIENT], hosts=[*map(UniformResourceIdentifier, uris)])
+
+    assert (holder.name, holder.device) == (user, device)
+    assert device or "needs one URI" in holder.problem

@@ -1,0 +1,132 @@
+"""Devices with the names of other services, and credentials that name them, on nodes with rights on."""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+import grpc
+import holdfast
+import pytest
+from click.testing import CliRunner
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.devices_pb2_grpc import DevicesStub
+from holdfast_cli.app import root
+
+from tests.certificates import variables
+from tests.device_names import NAMES
+from tests.integration.process_cluster import eventually
+from tests.integration.secured_cluster import secured
+
+NAMESPACES = {"hashed": "--hashed --shards 2", "ordered": ""}
+LONGEST = max(NAMES, key=lambda name: len(name.encode()))
+
+
+def lines(cluster, line):
+    given = {"HOLDFAST_ENDPOINTS": cluster.endpoints, **variables(cluster.tls._asdict())}
+    words = ["--timeout", "20s", *shlex.split(line)]
+    done = CliRunner().invoke(root, words, env=given, input="\n".join(NAMES), catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return {row["device"]: row for row in map(json.loads, done.stdout.splitlines())}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Each shard has one replica, so one of the two nodes forwards."""
+    with secured(tmp_path_factory.mktemp("credentials"), nodes=2) as found:
+        for name, options in (NAMESPACES | {"other": ""}).items():
+            found.run(f"namespace create {name} --noevict --replicas 1 --unit 1 {options}")
+        found.user("lamps", *(f"device -n {name}" for name in NAMESPACES), "admin -n *")
+        found.run("auth namespace hashed --audit-writes --authors")
+        found.key = found.home / "lamps.key"
+        found.signed = lines(found, f"token create lamps --devices - --key {found.key}")
+        found.files = lines(
+            found, f"certs client lamps --devices - --dir {found.certificates.authority.folder}"
+        )
+        found.settle()
+        yield found
+
+
+def tls_of(cluster, name):
+    return holdfast.Tls(cluster.tls.ca, cluster.files[name]["file"], cluster.files[name]["key_file"])
+
+
+def bearer(token):
+    return {"metadata": [("authorization", f"Bearer {token}")] if token else [], "timeout": 30}
+
+
+def status(call, request, token):
+    try:
+        call(request, **bearer(token))
+    except grpc.RpcError as failure:
+        return failure.code().name
+    return "OK"
+
+
+@pytest.mark.parametrize("kind", ["signed token", "certificate"])
+def test_each_name_reaches_its_document_and_no_other(cluster, kind):
+    """On both nodes, in both kinds of namespace. Records of writes and refusals name the device."""
+    for name, neighbour in zip(NAMES, NAMES[1:] + NAMES[:1], strict=True):
+        token = cluster.signed[name]["secret"] if kind == "signed token" else ""
+        for node in cluster.nodes.values():
+            with node.channel(cluster.tls if token else tls_of(cluster, name)) as channel:
+                stub, report = DevicesStub(channel), json.dumps({"by": kind, "at": node.number})
+                for namespace in NAMESPACES:
+                    own = pb.DevicesSyncRequest(namespace=namespace, device=name, reported=report)
+                    stub.Sync(own, **bearer(token))
+                beyond = (
+                    (stub.Get, pb.DevicesGetRequest(namespace="hashed", device=neighbour)),
+                    (stub.Get, pb.DevicesGetRequest(namespace="hashed", device="lamps")),
+                    (stub.Get, pb.DevicesGetRequest(namespace="other", device=name)),
+                    (stub.Update, pb.DevicesUpdateRequest(namespace="hashed", device=name, desired="{}")),
+                    (stub.Delete, pb.DevicesDeleteRequest(namespace="hashed", device=name)),
+                    (stub.List, pb.DevicesListRequest(namespace="hashed", prefix=name)),
+                )
+                assert {status(*each, token) for each in beyond} == {"PERMISSION_DENIED"}
+
+    def recorded(event):
+        return {(r["user"], r.get("device")) for r in cluster.audit() if r["event"] == event}
+
+    eventually(lambda: recorded("write") == {("lamps", name) for name in NAMES}, "all writes are recorded")
+    assert ("lamps", NAMES[0]) in recorded("refused")
+    changes = cluster.run(f"history {LONGEST} -n hashed")["changes"]
+    assert {change["author"] for change in changes} == {f"lamps/{LONGEST}"}
+    for namespace in NAMESPACES:
+        with cluster.connect(cluster.token, namespace=namespace) as client:
+            assert sorted(device.name for device in client.devices.list()) == sorted(NAMES)
+
+
+def test_the_sdk_works_with_the_longest_token(cluster):
+    """The command line tells whose it is."""
+    token = cluster.signed[LONGEST]["secret"]
+    with cluster.connect(token, namespace="hashed") as client:
+        assert client.devices.sync(LONGEST).full
+    found = cluster.run("auth whoami", environment={"HOLDFAST_TOKEN": token})
+
+    assert (found["user"], found["device"], len(found["rights"])) == ("lamps", LONGEST, 2)
+
+
+def test_a_revoked_device_stays_out_after_a_restore_and_the_others_stay_in(cluster):
+    """Its open watch ends. The key does not sign its token again, but a token of its own replaces it."""
+    create, backups = f"token create lamps --key {cluster.key} --device", cluster.home / "backups"
+    stolen, kept = cluster.run(f"{create} stolen:1")["secret"], cluster.signed[LONGEST]["secret"]
+    cluster.run("put k v -n other")
+    cluster.run(f"backup create {backups}")
+    with cluster.nodes[2].channel() as channel:
+        stub, own = DevicesStub(channel), {"namespace": "hashed", "device": "stolen:1"}
+        watch = stub.Watch(pb.DevicesWatchRequest(**own), **bearer(stolen))
+        next(watch)
+        cluster.run(f"token revoke {stolen}")
+        with pytest.raises(grpc.RpcError) as ended:
+            next(watch)
+        cluster.run(f"backup restore {backups} -n other --as again --replace-users")
+        assert "is revoked" in cluster.run(f"{create} stolen:1", 1)["error"]
+        new = cluster.run("token create lamps --device stolen:1")["secret"]
+        cluster.settle()
+
+        assert ended.value.code().name == "UNAUTHENTICATED"
+        assert [status(stub.Get, pb.DevicesGetRequest(**own), token) for token in (stolen, new)] == [
+            "UNAUTHENTICATED",
+            "OK",
+        ]
+        assert status(stub.Get, pb.DevicesGetRequest(namespace="hashed", device=LONGEST), kept) == "OK"

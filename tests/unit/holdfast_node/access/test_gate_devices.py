@@ -1,0 +1,167 @@
+"""Credentials that name a device: what the access table stores of them, and what they get on each node."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from holdfast._shared.device_names import SignedToken
+from holdfast.errors import HoldfastError
+from holdfast.v1 import access_pb2 as pb
+from holdfast_cli.access.signing import Signer
+from holdfast_node.access import table as t
+from holdfast_node.access.changes import Change
+from holdfast_node.access.gate import ANONYMOUS, Gate
+from holdfast_node.access.identity import Holder
+from holdfast_node.requests.caller import Caller, Credentials
+
+from tests.device_names import NAMES
+
+ONLY_DEVICE = [(t.DEVICE, "fleet", b"")]
+
+
+class Cluster:
+    """A table with rights on. The users `lamps` and `lamp-*` are administrators too."""
+
+    def __init__(self):
+        self.gate = Gate(t.AccessTable())
+        self.admin = self.change("enable", None)["token"]
+        right = pb.Right(permission=t.DEVICE, namespace="fleet")
+        self.change("set_role", pb.SetRoleRequest(name="lamp", create=True, grant=[right]))
+        for name in ("lamps", "lamp-*"):
+            self.change("set_user", pb.SetUserRequest(name=name, create=True, grant=["lamp", "admin"]))
+
+    def change(self, method, request, now_s=None):
+        change = Change(self.gate.table, ["fleet"], int(1000 * (now_s or time.time())))
+        answer = getattr(change, method)(request)
+        change.check(by_token=True)
+        self.gate.use(self.gate.table.changed(change.rows))
+        return answer
+
+    def create(self, user="lamps", now_s=None, **fields):
+        return self.change("create_device_token", pb.CreateDeviceTokenRequest(user=user, **fields), now_s)
+
+    def signer(self, user="lamps"):
+        signer = Signer(None)
+        return signer, self.create(user, public_key=signer.public_key)["token"].id
+
+    def revoke(self, token_id, **fields):
+        self.change("revoke_token", pb.RevokeTokenRequest(id=token_id, **fields))
+
+    def caller(self, proof):
+        is_token = isinstance(proof, str)
+        credentials = Credentials(f"Bearer {proof}") if is_token else Credentials(holder=proof)
+        return Caller(self.gate, credentials, lambda _: False)
+
+    def forwarded(self, proof):
+        text = self.caller(proof).vouched()
+        assert text.isascii()
+        return Caller(self.gate, Credentials(node_secret="s", acting_for=text), lambda _: True)
+
+    def reaches(self, proof):
+        """The device, on the first node and on the next one. None: it is refused on both."""
+        first, second = (
+            self.gate.identify(c.claim).grants for c in (self.caller(proof), self.forwarded(proof))
+        )
+        if first is None and second is None:
+            return None
+        assert (first.rights, second.rights, first.device) == (ONLY_DEVICE, ONLY_DEVICE, second.device)
+        return first.device
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_each_kind_of_credential_gives_the_document_and_no_other_right_of_its_user(cluster, name):
+    """Also when another node is told who calls."""
+    proofs = (
+        cluster.create(device=name)["secret"],
+        cluster.signer()[0].token(name),
+        Holder("lamps", device=name),
+    )
+
+    assert [cluster.reaches(proof) for proof in proofs] == [name] * 3
+
+
+def test_a_name_that_no_user_can_have_is_a_device_of_the_user_that_covers_it(cluster):
+    """In CreateToken and in a certificate. A pattern and a name without a user are refused."""
+    secret = cluster.change("create_token", pb.CreateTokenRequest(user="lamp-a4:cf"))["secret"]
+
+    assert [cluster.reaches(each) for each in (secret, Holder(device="lamp-a4:cf"))] == ["lamp-a4:cf"] * 2
+    assert cluster.reaches(Holder(device="pump:1")) is None
+    for name, cause in (("lamp-*", "without *"), ("pump:1", "--device NAME"), ("lamp-\n", "control")):
+        with pytest.raises(HoldfastError) as refused:
+            cluster.change("create_token", pb.CreateTokenRequest(user=name))
+        assert cause in refused.value.message
+
+
+def test_a_signed_token_holds_only_for_its_name_and_a_known_key(cluster):
+    """A key of a user with * signs only the names that the user covers."""
+    signer, token_id = cluster.signer("lamp-*")
+    token = SignedToken.parse(signer.token("lamp-1"))
+    of_another_key = Signer(None).token("lamp-1")
+    wrong = (
+        token._replace(device="lamp-2").text(),
+        token.text()[:-2],
+        token.text()[:-1],
+        of_another_key,
+        f"holdfast_{token_id}{of_another_key[25:]}",
+        signer.token("pump-1"),
+        signer.token(""),
+    )
+
+    assert cluster.reaches(token.text()) == "lamp-1"
+    assert [cluster.reaches(each) for each in wrong] == [None] * len(wrong)
+    assert cluster.caller(wrong[0]).vouched() == ANONYMOUS
+
+
+def test_one_signed_token_is_revoked_alone_and_all_only_if_asked(cluster):
+    """A revoked key cannot be used again."""
+    signer, token_id = cluster.signer()
+    with pytest.raises(HoldfastError, match="--all-devices"):
+        cluster.revoke(token_id)
+    cluster.revoke(token_id, device="lamp:a")
+    assert [cluster.reaches(signer.token(name)) for name in ("lamp:a", "lamp:A")] == [None, "lamp:A"]
+
+    cluster.revoke(token_id, all_devices=True)
+    assert cluster.reaches(signer.token("lamp:A")) is None
+    with pytest.raises(HoldfastError, match="is revoked"):
+        cluster.create(public_key=signer.public_key)
+
+
+def test_a_key_has_one_row_one_user_and_its_latest_expiry(cluster):
+    """Another cluster that is given the key accepts the same tokens."""
+    signer, rows = Signer(None), len(cluster.gate.table.rows)
+    key, token = signer.public_key, signer.token("a:1")
+    cluster.create(public_key=key, ttl_ms=1000, now_s=1)
+    assert cluster.reaches(token) is None
+    cluster.create(public_key=key, ttl_ms=10**7)
+    cluster.create(public_key=key, ttl_ms=1000, now_s=1)
+    (mirror := Cluster()).create(public_key=key)
+
+    assert (cluster.reaches(token), mirror.reaches(token)) == ("a:1", "a:1")
+    assert len(cluster.gate.table.rows) == rows + 1
+    with pytest.raises(HoldfastError, match="signs tokens of user lamps"):
+        cluster.create("lamp-*", public_key=key)
+
+
+@pytest.mark.parametrize("user", ["lamps", "lamp-*"])
+def test_tokens_of_devices_end_with_their_user(cluster, user):
+    """And stay ended if it is created again."""
+    tokens = cluster.create(user, device="lamp-:")["secret"], cluster.signer(user)[0].token("lamp-:")
+    cluster.change("delete_user", pb.DeleteUserRequest(name=user))
+    cluster.change("set_user", pb.SetUserRequest(name=user, create=True, grant=["lamp"]))
+
+    assert [cluster.reaches(token) for token in tokens] == [None, None]
+
+
+def test_the_token_of_a_device_is_not_that_of_an_administrator(cluster):
+    """So it does not let the last real one go."""
+    cluster.create(device="a")
+    cluster.signer()
+
+    with pytest.raises(HoldfastError, match="last token of an administrator"):
+        cluster.revoke(cluster.admin.id)
