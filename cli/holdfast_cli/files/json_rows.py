@@ -204,6 +204,8 @@ def _opened(text: str) -> int:
 
 
 def _may_continue(problem: json.JSONDecodeError) -> bool:
+    if problem.doc.startswith(("}", "]", ","), problem.pos):
+        return False
     return problem.pos >= len(problem.doc) - _LITERAL or problem.msg.startswith("Unterminated string")
 
 

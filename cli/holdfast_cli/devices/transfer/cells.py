@@ -23,7 +23,12 @@ _FALSE: Final = (
     "false False FALSE FALSCH FAUX FALSO ONWAAR FALSKT FALSK USANN EPÄTOSI FAŁSZ NEPRAVDA HAMIS ЛОЖЬ"
 )
 _WORDS: Final = {"null": None} | dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
-_SIGNS: Final = str.maketrans({"\u2212": "-", "\xa0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'"})
+_SIGNS: Final = str.maketrans({"\u2212": "-", "\xa0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'"}) | {
+    ord(sign) + 0xFEE0: sign
+    for sign in "0123456789.,+-"  # in full width
+}
+_SCIENTIFIC: Final = re.compile(r"-?[1-9]\.[0-9]+E[-+][0-9]{2}")
+_ROUNDED_FROM: Final = 11  # the exponent from which a spreadsheet drops digits by itself
 _NUMBERS: Final = {
     decimal: re.compile(
         rf"[-+]?([0-9]+|[1-9][0-9]{{0,2}}([{group} '][0-9]{{3}})+)([{decimal}][0-9]+)?([eE][-+]?[0-9]+)?"
@@ -40,7 +45,7 @@ def text_of(cell: str) -> str:
     cell = cell.strip(BLANKS)
     if cell in SPREADSHEET_ERRORS:
         raise RowError(f"{cell} is an error of the spreadsheet")
-    if ROUNDED.match(cell):
+    if ROUNDED.match(cell) and int(cell[-2:]) >= _ROUNDED_FROM:
         raise RowError(f"{cell} is a long number that a spreadsheet has rounded", "format the column as text")
     if cell.startswith('="') and cell.endswith('"'):
         return cell[2:-1].replace('""', '"')
@@ -86,9 +91,14 @@ def _plain(digits: str, decimal: str) -> str:
 
 def _number(cell: str, plain: str, kind: str) -> int | float:
     number = int(plain) if plain.lstrip("-+").isdigit() else float(plain)
-    if kind == "auto" and plain not in (
-        repr(number),
-        f"{number:.{len(plain.partition('.')[2])}f}".rstrip("0"),
+    if (
+        kind == "auto"
+        and not _SCIENTIFIC.fullmatch(plain)
+        and plain
+        not in (
+            repr(number),
+            f"{number:.{len(plain.partition('.')[2])}f}".rstrip("0"),
+        )
     ):
         raise RowError(  # perhaps a version or a serial number
             f"{cell} would become {number}", "end the column's name with :text or with :number"

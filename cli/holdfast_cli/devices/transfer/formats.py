@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json
@@ -77,7 +77,7 @@ class Formats:
             raise RowError("a device must be a JSON object", f"not {shown(value)}")
         keys = value.keys()
         if keys & {"things", "items"} and not keys & {*_NAMES, "thingId"}:
-            yield from self._page(value, name_of_file)
+            yield from self._page(value)
         elif keys & {"shadow", "thingName", "current", "payload"} or type(value.get("state")) is dict:
             yield from self._shadows(value, name_of_file)
         elif "thingId" in keys:
@@ -97,14 +97,14 @@ class Formats:
             self._has_rounded = False
             self._remark("rounded: numbers with more digits than a double has")
 
-    def _page(self, page: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+    def _page(self, page: Json) -> Iterator[Entry]:
         goes_on = page.get("nextToken") or page.get("cursor") or page.get("nextPageOffset", -1) != -1
         self._pages_go_on.add(bool(goes_on))
         rows = page.get("things") or page.get("items") or []
         if type(rows) is not list:
             raise RowError("the results of a search must be an array")
         for row in rows:
-            yield from self.entries(row, name_of_file)
+            yield from self.entries(row, no_name)
 
     def _float(self, text: str) -> float:
         number = float(text)
@@ -123,7 +123,9 @@ class Formats:
     def _shadows(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
         """Of get-thing-shadow, a message of update/documents, or a thing in the fleet index."""
         self._leave_out(value, _OF_SHADOWS)
-        name, labels = _name_of_shadow(value) or name_of_file(), labels_of(object_at(value, "attributes"))
+        name, labels = _name_of_shadow(value), labels_of(object_at(value, "attributes"))
+        if name is None:
+            name = no_name() if value.keys() & _NAMES else name_of_file()
         shadow = value.get("shadow") or value.get("payload") or value
         if type(shadow) is str:
             try:
@@ -205,6 +207,13 @@ class Formats:
             times = {path: object_at(stamps, path).get("time_ms") for path in stamps}
             entry.times[section] = object_at(object_at(value, "times"), section) or times  # type: ignore[assignment]
         return entry
+
+
+def no_name() -> NoReturn:
+    """For a shadow that its file cannot name."""
+    raise RowError(
+        "the shadow does not name its thing", "add thingName, or save each alone in a file called THING.json"
+    )
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> Json:

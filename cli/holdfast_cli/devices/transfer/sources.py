@@ -14,7 +14,7 @@ from holdfast._shared.documents import patches
 from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
 from holdfast_cli.devices.transfer.entries import Entry, Remark, shown
-from holdfast_cli.devices.transfer.formats import PAGE, Formats
+from holdfast_cli.devices.transfer.formats import PAGE, Formats, no_name
 from holdfast_cli.devices.transfer.spreadsheets import Spreadsheet, TableOptions
 from holdfast_cli.files import json_rows, layout
 from holdfast_cli.files.problems import FileError, RowError
@@ -95,7 +95,9 @@ class Sources:
             raise FileError("it is empty: has the export failed?")
         before = self.bytes_read
         for item in (
-            self._of_json(lines, shadow_name) if layout.is_json(first) else self._of_table(lines, block)
+            self._of_json(lines, block, shadow_name)
+            if layout.is_json(first)
+            else self._of_table(lines, block)
         ):
             self.bytes_read = before + lines.bytes_read
             yield item
@@ -106,8 +108,12 @@ class Sources:
             self.place = f"{shown_file}: line {found[0]}"
             yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
 
-    def _of_json(self, lines: TextLines, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
+    def _of_json(
+        self, lines: TextLines, block: Sequence[str], shadow_name: _ShadowName
+    ) -> Iterator[Entry | Mistake]:
         shown_file, line_before = self.place, 0
+        head = "".join(block).lstrip(BLANKS)
+        has_many = head.startswith("[") or PAGE.match(head)
         lines.read_in_pieces()
         values = json_rows.across_lines(_blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
         for number, found in enumerate(values, 1):
@@ -116,8 +122,13 @@ class Sources:
             if isinstance(found, BadRow):
                 yield Mistake(found.problem)
                 return  # what follows a mistake in the syntax cannot be trusted
+            if shadow_name.is_taken:
+                yield Mistake("the first shadow does not name its thing, and is not alone in its file")
+                return
             try:
-                yield from self._formats.entries(found[1], shadow_name.take)
+                yield from self._formats.entries(
+                    found[1], no_name if has_many or number > 1 else shadow_name.take
+                )
             except RowError as problem:
                 yield Mistake(str(problem))
             except RecursionError:
@@ -129,17 +140,14 @@ class _ShadowName:
 
     def __init__(self, file: str, is_nested: bool, remark: Remark) -> None:
         self._file, self._is_nested, self._remark = file, is_nested, remark
-        self._is_taken = False
+        self.is_taken = False
 
     def take(self) -> str:
         """Raises RowError."""
         path = Path(self._file)
-        if self._is_taken or self._file in (STDIN, "/dev/stdin") or not path.is_file():
-            raise RowError(
-                "the shadow does not name its thing",
-                "add thingName, or save each in a file called THING.json",
-            )
-        self._is_taken, name = True, _stem(path.name)
+        if self._file in (STDIN, "/dev/stdin") or not path.is_file():
+            no_name()
+        self.is_taken, name = True, _stem(path.name)
         if self._is_nested:
             thing = path.parent.name
             if not (path.parent.parent / (thing + path.name.removeprefix(name))).is_file():

@@ -107,8 +107,9 @@ class Spreadsheet:
     def _read_header(self, line: int, titles: Sequence[str]) -> None:
         simple = [plain(title) for title in titles]
         name_at = next((simple.index(name) for name in _NAMES if name in simple), None)
+        has_sections = any(map(_FIELD.fullmatch, titles))
         self._columns = [
-            _Column(title, "device") if at == name_at else self._column(line, title)
+            _Column(title, "device") if at == name_at else self._column(line, title, has_sections)
             for at, title in enumerate(titles)
         ]
         seen: dict[object, str] = {}
@@ -119,7 +120,7 @@ class Spreadsheet:
                 raise FileError(f"line {line}: the columns {shown([seen[role, path], title])} mean the same")
             seen[role, path] = title
 
-    def _column(self, line: int, title: str) -> _Column:
+    def _column(self, line: int, title: str, has_sections: bool) -> _Column:
         typed = _KIND.fullmatch(title)
         name, kind = (typed[1], typed[2].lower()) if typed else (title, "auto")
         if field := _FIELD.fullmatch(name):
@@ -128,7 +129,8 @@ class Spreadsheet:
             return _Column(title, "skip" if is_bookkeeping else role, path, kind)
         if plain(title) == "version":
             return _Column(title, "version")
-        if not title or _SECRET.search(plain(name)) or self._options.others == "skip":
+        is_note = has_sections and self._options.others is None and not re.search("[./]", name)
+        if not title or is_note or _SECRET.search(plain(name)) or self._options.others == "skip":
             return _Column(title, "skip")
         if self._options.others is None:
             raise FileError(

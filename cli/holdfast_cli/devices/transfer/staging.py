@@ -5,6 +5,7 @@ They wait in a temporary SQLite database, so that a pipe is read once and memory
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import time
 from collections import Counter
@@ -69,6 +70,10 @@ class Staging:
     def _request(self, entry: Entry) -> pb.DevicesImportRequest:
         request, version = pb.DevicesImportRequest(device=entry.name), entry.version
         methods.check_request(request)
+        if entry.name != entry.name.strip():
+            self._remark("names that begin or end with blanks keep them")
+        if isinstance(version, str | float) and re.fullmatch(r"[0-9]{1,10}(\.0)?", str(version)):
+            version = int(float(version))
         if version is not None and not (type(version) is int and 0 <= version <= VERSION_MAX):
             raise RowError(
                 f"device {shown(entry.name)}",

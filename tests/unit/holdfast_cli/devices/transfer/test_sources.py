@@ -150,6 +150,11 @@ def test_the_features_of_a_thing_become_objects_in_both_sections(saved):
         ({"state": {"level": 80}, "version": 3}, "update/delta is no whole shadow"),
         ({"topic": "$aws/things/a/shadow/update/accepted", **SHADOW}, "has no whole shadow"),
         (json.dumps([SHADOW, SHADOW]), "line 1, entry 2: the shadow does not name its thing"),
+        ([SHADOW, THING], "line 2: the shadow does not name its thing"),
+        ({"things": [SHADOW]}, "line 3: the shadow does not name its thing"),
+        (f"{json.dumps(SHADOW)}\n{json.dumps(THING)}", "line 2: the first shadow"),
+        (SHADOW | {"thingName": None}, "the shadow does not name its thing"),
+        ('{"state": {},}', "a comma too many"),
         ({"brightness": 80}, 'the fields ["brightness"] is no device'),
         ({"thingName": "a", "document": SHADOW}, "is no device"),
         ({"state": {"desired": [1]}}, "desired must be a JSON object"),
@@ -199,8 +204,8 @@ def test_a_number_that_loses_digits_is_reported(saved):
     "text",
     [
         (
-            "device,desired/net/mtu,desired/level,reported/on,reported/fw:text,labels/site\n"
-            "007,1400,21.5,true,1.10,1\n"
+            "device,desired/net/mtu,desired/level,reported/on,reported/fw:text,labels/site,Remarks\n"
+            "007,\uff11\uff1400,2.15E+01,true,1.10,1,new\n"
         ),
         (
             "\ufeffsep=;\r\nLampen;;\r\n\r\nDevice ID;properties.desired.net.mtu;desired.level;reported.on;"
@@ -223,6 +228,7 @@ def test_a_table_gives_the_same_values_in_any_country(saved, text):
     ("text", "cause"),
     [
         ("device,mode\na,eco\n", 'line 1: the column "mode" names no section'),
+        ("device,desired/a,desird/b\n", 'the column "desird/b" names no section'),
         ("device;desired/a\na;1.234\n", 'line 2: column "desired/a": the sign in 1.234'),
         ('device,desired/a\na,"1,234"\n', "--decimal"),
         ("device,desired/a\na,1.10\n", "1.10 would become 1.1"),
