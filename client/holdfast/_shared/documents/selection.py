@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
-from datetime import timedelta
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
@@ -39,10 +38,10 @@ def selection_of(
     labels: Mapping[str, str] | None = None,
     where: str | Iterable[str] = (),
     differs: bool = False,
-    silent_for: float | timedelta = 0,
+    silent_for: Any = 0,
 ) -> pb.DeviceSelection:
-    """The message for the arguments of `Devices.list`. Raises INVALID."""
-    seconds = silent_for.total_seconds() if isinstance(silent_for, timedelta) else silent_for
+    """The message for the arguments of `Devices.list`. silent_for: seconds or a timedelta. Raises INVALID."""
+    seconds = silent_for.total_seconds() if hasattr(silent_for, "total_seconds") else silent_for
     if not 0 <= real(seconds, "silent_for") < 1e10:
         raise invalid("silent_for", f"must be from 0 to 1e10 seconds, not {seconds}")
     wanted = patches.checked({} if labels is None else labels, "labels")
