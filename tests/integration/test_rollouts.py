@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -20,7 +21,8 @@ from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
 
 from tests import counted_time
 from tests.integration.process_cluster import eventually
-from tests.integration.secured_cluster import secured
+from tests.integration.secured_cluster import secured, variables
+from tests.repo.sources import ROOT
 
 NAMES = [f"lamp-{number}" for number in range(8)]
 
@@ -142,3 +144,13 @@ def test_the_sdk_names_what_is_wrong(client):
         client.rollouts.undo("absent")
     with pytest.raises(holdfast.InvalidError, match="a fake has no worker"):
         counted_time.run(FakeClient().rollouts.list())
+
+
+def test_the_program_of_the_guide_runs(cluster, monkeypatch):
+    """It has assertions of its own."""
+    (program,) = re.findall("```python\n(.*?)```", (ROOT / "docs/guide/rollouts.md").read_text(), re.DOTALL)
+    given = {"HOLDFAST_ENDPOINTS": cluster.endpoints, "HOLDFAST_TOKEN": cluster.owner}
+    for name, value in (given | variables(cluster.tls._asdict())).items():
+        monkeypatch.setenv(name, str(value))
+
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -104,11 +104,11 @@ async def test_stages_grow_after_the_soak_time_and_keep_the_rate(world):
     await world.work("it", SOAK_S)
     assert len(world.ever(level="new")) == 2
 
-    began = asyncio.get_running_loop().time()
+    await world.work("it", 4 * SOAK_S)
+    assert 6 < len(world.ever(level="new")) < 18  # the third stage takes 12 s
     found = await world.work("it")
 
     assert (found.state, found.stage, dict(found.counts)) == ("done", 4, {"succeeded": 30})
-    assert asyncio.get_running_loop().time() - began >= 25 + 3 * SOAK_S
 
 
 @in_world
@@ -116,7 +116,9 @@ async def test_an_offline_canary_is_replaced(world):
     """It neither blocks the rollout nor lets it grow, and gets the value with a later stage."""
     await fleet(world, 10, online=range(2, 10))
     await world.start("it", {"level": "new"}, canary_devices=2)
-    await world.work("it", DEADLINE_S + 3)
+    await world.work("it", DEADLINE_S + 5)
+    assert world.ever(level="new") == {"d00", "d01"}
+    await world.work("it", 8)
     assert [name for name, it in world.desired().items() if it["level"] == "new"] == ["d02", "d03"]
 
     found = await world.work("it")

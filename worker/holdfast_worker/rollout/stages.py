@@ -8,11 +8,14 @@ from __future__ import annotations
 import enum
 import math
 from collections import Counter
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from holdfast._shared.rollouts import BATCH_MAX, Outcome
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
+
+REPLACE_MS_MIN: Final = 30_000
+"""However short the deadline is, the devices of a stage have so long to fetch before others replace them."""
 
 
 class State(Struct, kw_only=True):
@@ -120,6 +123,8 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally) -> Next:
         is_open = tally.counts[Outcome.PENDING] or tally.counts[Outcome.TRYING]
         return Next.FINISH if has_answers or not is_open else Next.WAIT
     if not has_answers:
+        if tally.began_ms < state.since_ms + REPLACE_MS_MIN:
+            return Next.WAIT
         state.has_gaps = True
         return Next.REPLACE
     state.stage, state.limit = state.stage + 1, math.ceil(state.limit * plan.growth)
