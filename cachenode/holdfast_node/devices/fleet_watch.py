@@ -50,7 +50,9 @@ class FleetCall(Call):
                 changes, size = [], 0
             if event.kind == cache_pb2.Event.KIND_TOUCHED:
                 continue
-            if change := change_of(event.key, event.previous, event.value, event.revision):
+            before = event.previous if event.HasField("previous") else None
+            after = event.value if event.kind == cache_pb2.Event.KIND_PUT else None
+            if change := change_of(event.key, before, after, event.revision):
                 changes.append(change)
                 size += change.ByteSize()
             if (examined := examined + event.ByteSize()) >= SLICE_BYTES:

@@ -20,12 +20,16 @@ def _document(device: str, value: bytes | None, revision: int) -> Document | Non
 
 
 def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: int) -> pb.FleetChange | None:
-    """None: the key is no device, or the device was only heard."""
+    """None: the key is no device, or the device was only heard.
+
+    before: None if there was no key, or its value is not known, as in a very large write.
+    """
     try:
         device = key.decode()
         old, new = _document(device, before, revision), _document(device, after, revision)
         if new is None:
-            return None if old is None else pb.FleetChange(device=device, revision=revision, deleted=True)
+            is_gone = old is not None or (before is None and after is None)
+            return pb.FleetChange(device=device, revision=revision, deleted=True) if is_gone else None
         found: dict[str, str] = {}
         for name in SECTIONS:
             if old is None or getattr(old.record, name).json != getattr(new.record, name).json:

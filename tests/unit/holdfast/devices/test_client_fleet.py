@@ -2,6 +2,7 @@
 
 import holdfast
 import pytest
+from holdfast.devices._fake import FakeDevices
 from holdfast.testing import FakeBlockingClient
 
 FIRMWARE = {"a": "1.1", "b": "1.1", "c": "1.10", "d": 1, "e": 1.0, "f": True, "g": ["1.1"], "h": None}
@@ -37,6 +38,16 @@ def test_each_value_has_one_group(client):
     assert (found.total, found.doubts[0].device) == (9, "i")
     both = client.devices.count(by=["labels/site", "desired/on"], differs=True)
     assert both.groups == [(("oslo", True), 8)]
+
+
+def test_pages_add_up(client, monkeypatch):
+    """A slow node answers with a part after each scan, and large documents end a scan early."""
+    monkeypatch.setattr(FakeDevices, "elapsed_ms", 1000)
+    for number in range(250):
+        client.devices.update(f"n{number}", {"odd": number % 2, "text": "x" * 9000})
+    found = client.devices.count("n", by="desired/odd", where="desired/odd>=0")
+    assert (found.total, found.groups) == (250, [(0, 125), (1, 125)])
+    assert len([*client.devices.list("n", where="desired/odd=1")]) == 125
 
 
 def test_too_many_groups_are_refused(client):
