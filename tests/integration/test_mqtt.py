@@ -177,6 +177,20 @@ def test_a_report_that_changes_nothing_still_gets_the_delta(broker, devices):
     assert devices.get("quiet").heard_ms
 
 
+def test_a_rollout_starts_the_deadline_only_of_devices_that_got_its_change(cluster, broker, devices):
+    """By a delta, or by a `get` after it was off."""
+    devices.update("wave-off", reported={"a": 0})
+    with Device(broker, "wave-on") as device:
+        device.report("1", {"a": 0})
+        cluster.run("rollout start wave a=1 -n fleet --prefix wave- --canary 100%")
+        device.next("update/delta")
+        eventually(lambda: not devices.get("wave-on").unfetched, "the delta counts as fetched")
+    eventually(lambda: devices.get("wave-off").unfetched, "the device that is off is pending")
+    with Device(broker, "wave-off") as device:
+        assert device.ask("get")["state"]["delta"] == {"a": 1}
+        assert (devices.get("wave-off").unfetched, devices.get("wave-off").version) == (False, 2)
+
+
 def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, devices):
     """Requests wait at the broker, and a flood loses its oldest. A retained request is not repeated."""
     with Device(broker, "lamp") as lamp, Device(broker, "flood") as flood:
@@ -229,7 +243,7 @@ def test_create_refuses_what_cannot_work(cluster):
         ("second --prefix other -n default", "evicts keys"),
     ):
         assert cause in str(cluster.run(f"{CREATE} {words}", None)), words
-    assert [job["name"] for job in cluster.run("job list")["jobs"]] == ["mqtt"]
+    assert [job["name"] for job in cluster.run("job list")["jobs"] if job["kind"] == "mqtt"] == ["mqtt"]
 
 
 def test_a_broker_that_was_killed_loses_no_delta(broker, devices):

@@ -21,8 +21,8 @@ async def create(
     """Returns the job as JSON and as a line. Raises click.ClickException, HoldfastError."""
     try:
         topics = Settings(prefix).topic("DEVICE", "")
-    except ValueError as problem:
-        raise click.UsageError(str(problem)) from None
+    except ValueError as flaw:
+        raise click.UsageError(str(flaw)) from None
     destination = tracking.destination_name(options, to, "broker")
     settings = {"prefix": prefix, "allow": allow}
     job = Job(namespace=namespace, name=name, kind=KIND, destination=destination, settings=settings)

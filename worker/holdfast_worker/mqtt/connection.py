@@ -76,7 +76,8 @@ class Connection:
 
     async def open(self, filters: list[str], receive: Callable[[Message], None]) -> None:
         """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time."""
-        self._receive, client = receive, self._paho
+        self._receive = receive
+        client: Any = self._paho  # its types forbid callbacks that return something
         connecting = self._loop.run_in_executor(None, self._connect)
         try:
             link = await asyncio.shield(connecting)
@@ -181,7 +182,7 @@ class Connection:
             self._loop.call_soon(self._read)
 
     def _on_message(self, _client: object, _data: object, given: paho.MQTTMessage) -> None:
-        message = Message(given.topic, given.payload, given.mid if given.qos else 0)
+        message = Message(given.topic, bytes(given.payload), given.mid if given.qos else 0)
         if message.number:
             self._arrived.append(message)
         if given.retain:

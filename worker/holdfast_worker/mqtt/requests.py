@@ -14,6 +14,7 @@ import logging
 import math
 import secrets
 from collections import deque
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared import retry
@@ -168,6 +169,7 @@ class Requests:
 
     async def _insist(self, address: Address, request: Request, give_up_at: float) -> Json:
         """Returns the body of `accepted`. Raises Rejected, or what ends the job's call."""
+        act: dict[str, Callable[[str, Request, str], Awaitable[Json]]]
         act = {"get": self._get, "update": self._update, "delete": self._delete, "sync": self._sync}
         request_id = request.token or secrets.token_urlsafe(9)
         while True:
