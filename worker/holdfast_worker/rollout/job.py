@@ -192,6 +192,7 @@ class Rollout:
     async def _save(self) -> None:
         if (saved := msgspec.to_builtins(self._state)) != self._run.state:
             await self._run.save(saved)
+        self._report()
 
     def _report(self) -> None:
         state, settings = self._state, self._settings
