@@ -1,6 +1,7 @@
 """Simulated devices that sync, watch, report, fail and return, and an operator who changes their settings.
 
 All share one client. Only watching devices have a task of their own, so a million fit in one process.
+mqtt_fleet.py has the same devices behind a broker.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._shared import retry
+from holdfast._shared.documents import patches
 from holdfast.devices import Changes, Device, Devices
 from holdfast.errors import BusyError, HoldfastError
 
@@ -45,10 +47,13 @@ class Plan(NamedTuple):
     changes: float = 5
     prefix: str = "sim-"
     seed: int = 1
+    bad: patches.Json | None = None
 
 
 @dataclass(slots=True)
-class _Device:
+class Simulated:
+    """What a device remembers."""
+
     name: str
     is_watcher: bool
     is_online: bool = True
@@ -71,16 +76,18 @@ class Fleet:
         self.counts = Counter(dict.fromkeys(COUNTS, 0))
         self.phase, self.done = "joining", 0
         self._service, self._plan, self._rng = service, plan, random.Random(plan.seed)
-        self._all = [_Device(f"{plan.prefix}{n}", n < plan.watching) for n in range(plan.devices)]
-        self._offline: list[_Device] = []
+        self._all = [Simulated(f"{plan.prefix}{n}", n < plan.watching) for n in range(plan.devices)]
+        self._offline: list[Simulated] = []
+        self._took_bad: dict[str, Simulated] = {}
 
     def figures(self) -> dict[str, int]:
-        return {"devices": len(self._all), "offline": len(self._offline), **self.counts}
+        hanging = sum(map(self._hangs, self._took_bad.values()))
+        return {"devices": len(self._all), "offline": len(self._offline), "hanging": hanging, **self.counts}
 
     async def join(self) -> None:
         """Gives each device new settings, which it has taken at the factory."""
 
-        async def provision(device: _Device) -> None:
+        async def provision(device: Simulated) -> None:
             settings = {name: self._rng.choice(values) for name, values in SETTINGS.items()}
             labels = {"site": self._rng.choice(SITES), "simulated": "yes"}
             update = partial(self._service.update, device.name, settings, reported=settings, labels=labels)
@@ -111,7 +118,7 @@ class Fleet:
             connect(returning)
             await self._sync(returning)
 
-        def connect(device: _Device) -> None:
+        def connect(device: Simulated) -> None:
             device.is_online = True
             if device.is_watcher:
                 device.watch = tasks.create_task(self._watch(device))
@@ -144,11 +151,21 @@ class Fleet:
                 if found.desired.point != device.point:  # somebody has just changed it
                     await self._sync(device)
                     latest = await self._service.get(device.name)
-                if latest and latest.desired == device.settings and not latest.delta:
+                if latest and latest.desired == device.settings and (not latest.delta or self._hangs(device)):
                     del left[found.name]
         return sorted(left)
 
-    def _fail(self, device: _Device) -> None:
+    def _hangs(self, device: Simulated) -> bool:
+        """With the bad setting it still fetches, as in a loop of reboots, but reports nothing."""
+        bad = self._plan.bad
+        return bad is not None and not patches.delta(bad, device.settings)
+
+    def _take(self, device: Simulated, changes: Changes) -> None:
+        device.take(changes)
+        if changes and self._hangs(device):
+            self._took_bad[device.name] = device
+
+    def _fail(self, device: Simulated) -> None:
         device.is_online = False
         if device.watch is not None:
             device.watch.cancel()
@@ -162,14 +179,14 @@ class Fleet:
         )
         self.counts["changes"] += 1
 
-    async def _watch(self, device: _Device) -> None:
+    async def _watch(self, device: Simulated) -> None:
         """The sync that reports a change also fetches it, so the device has one source of its settings."""
         async with self._service.watch(device.name, device.point) as changes:
             async for _ in changes:
                 self.counts["pushed"] += 1
                 await self._sync(device)
 
-    async def _sync(self, device: _Device, readings: dict[str, Any] | None = None) -> None:
+    async def _sync(self, device: Simulated, readings: dict[str, Any] | None = None) -> None:
         """Syncs until the device has reported all that it has taken."""
         if device.is_calling:
             return
@@ -177,12 +194,12 @@ class Fleet:
         try:
             while True:
                 report = readings if device.is_reported else device.settings | (readings or {})
-                sync = partial(
-                    self._service.sync, device.name, device.point, report, replace=not device.is_reported
-                )
+                sync = partial(self._service.sync, device.name, device.point)
+                if not self._hangs(device):
+                    sync = partial(sync, report, replace=not device.is_reported)
                 changes, device.is_reported = await self._patiently(sync), True
                 self.counts.update(syncs=1, full=changes.full)
-                device.take(changes)
+                self._take(device, changes)
                 if not changes:
                     return
         finally:
@@ -202,7 +219,9 @@ class Fleet:
                 self.counts["told_to_wait" if is_told else "errors"] += 1
                 await asyncio.sleep(decision.after_ms / 1000)
 
-    async def _for_each(self, devices: Iterable[_Device], act: Callable[[_Device], Awaitable[None]]) -> None:
+    async def _for_each(
+        self, devices: Iterable[Simulated], act: Callable[[Simulated], Awaitable[None]]
+    ) -> None:
         waiting, self.done = iter(devices), 0
 
         async def work() -> None:

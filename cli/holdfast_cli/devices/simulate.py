@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 import click
 
@@ -19,15 +22,20 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.data.client import open_client
-from holdfast_cli.devices import fleet
+from holdfast_cli.devices import assignments, fleet
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import print_json
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.placement import client as placement
 
+if TYPE_CHECKING:
+    from holdfast.devices import Devices
+
 NAMESPACE = "fleet"
 SHARDS = 3
 REPORT_S = 5.0
+BAD = {"firmware": "2.6.0"}
+MQTT_DEVICES_MAX = 10_000
 
 EXAMPLES = """
 # A living fleet in the namespace fleet, until Ctrl-C
@@ -35,6 +43,9 @@ $ holdfast simulate-devices --devices 100000 --offline 10%
 
 # For a minute; then all return, and each is compared with its document
 $ holdfast simulate-devices --duration 1m
+
+# They speak MQTT; first run `holdfast mqtt create`
+$ holdfast simulate-devices --mqtt mqtt://127.0.0.1:1883
 """
 
 
@@ -50,6 +61,20 @@ def _share(_ctx: click.Context, _parameter: click.Parameter, text: str) -> float
     return float(found[1] or 0) / 100
 
 
+def _bad(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> dict[str, Any] | None:
+    return BAD if text is None else assignments.patch_of((text,), None, "desired") or None
+
+
+def _broker(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, int] | None:
+    if text is None:
+        return None
+    with suppress(ValueError):
+        url = urlsplit(text)
+        if url.scheme == "mqtt" and url.hostname and url.username is None and url.path in {"", "/"}:
+            return url.hostname, url.port or 1883
+    raise click.BadParameter("write it as mqtt://HOST:PORT; simulated devices have no TLS and no password")
+
+
 def _number(name: str, least: int, greatest: int, default: int, text: str) -> Callable[[Function], Function]:
     return click.option(
         name, type=click.IntRange(least, greatest), default=default, show_default=True, help=text
@@ -63,20 +88,32 @@ def _number(name: str, least: int, greatest: int, default: int, text: str) -> Ca
 @_number("--changes", 0, 100_000, 5, "Changes of settings a second.")
 @click.option("--duration", type=SECONDS, help="Then check all devices and end. Default: until Ctrl-C.")
 @click.option("--prefix", default="sim-", show_default=True, help="Of their names; a number follows.")
+@click.option(
+    "--bad", metavar="PATH=VALUE", callback=_bad,
+    help="A device with this setting hangs: it fetches, but reports nothing. Default: firmware=2.6.0.",
+)  # fmt: skip
+@click.option(
+    "--mqtt", "broker", metavar="URL", callback=_broker,
+    help=f"Each device connects to this broker, and uses the topics of shadows. At most {MQTT_DEVICES_MAX}.",
+)  # fmt: skip
 @click.option("--seed", type=int, default=1, help="For the random choices.")
 @click.option(
     "-n", "--namespace", default=NAMESPACE, show_default=True, help="It is created if it is missing."
 )
 @cluster_options
-def simulate_devices(options: Options, /, namespace: str, duration: float | None, **plan: Any) -> None:
+def simulate_devices(
+    options: Options, /, namespace: str, duration: float | None, broker: tuple[str, int] | None, **plan: Any
+) -> None:
     """Runs devices that sync, watch, report, fail and return.
 
     Their documents are made anew, with the label simulated=yes, and stay afterwards. Exit code 1: a device
     ends with wrong settings.
     """
+    if broker is not None:
+        _check_broker(broker, plan["devices"])
     options.note_cluster()
     try:
-        figures, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration))
+        figures, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration, broker))
     except InterruptedCommandError:
         if duration is not None:
             raise
@@ -91,14 +128,21 @@ def simulate_devices(options: Options, /, namespace: str, duration: float | None
         click.get_current_context().exit(1)
 
 
+def _check_broker(broker: tuple[str, int], devices: int) -> None:
+    if devices > MQTT_DEVICES_MAX:
+        raise click.UsageError(f"with --mqtt, --devices may be {MQTT_DEVICES_MAX}, not {devices}")
+    try:
+        socket.create_connection(broker, timeout=5).close()
+    except OSError as problem:
+        raise CommandError(f"no broker answers at {broker[0]}:{broker[1]}: {problem}") from None
+
+
 def _line(figures: dict[str, int]) -> str:
     return ", ".join(f"{count} {name.replace('_', ' ')}" for name, count in figures.items())
 
 
-async def simulate(
-    options: Options, namespace: str, plan: fleet.Plan, seconds: float | None
-) -> tuple[dict[str, int], list[str]]:
-    """Returns the figures and the wrong devices. Raises HoldfastError, CommandError."""
+async def create_namespace(options: Options, namespace: str) -> None:
+    """Unless it exists."""
     async with placement.PlacementClient(
         options.endpoints, options.timeout_s, **options.credentials
     ) as admin:
@@ -111,15 +155,35 @@ async def simulate(
             }
             await admin.ask("CreateNamespace", namespace=wanted, shards=SHARDS)
             note(f"namespace {namespace} is created")
+
+
+def _fleet_of(service: Devices, plan: fleet.Plan, broker: tuple[str, int] | None) -> fleet.Fleet:
+    if broker is None:
+        return fleet.Fleet(service, plan)
+    try:
+        from holdfast_cli.devices.mqtt_fleet import MqttFleet  # only this needs paho
+    except ModuleNotFoundError as problem:
+        raise CommandError(f"--mqtt needs Linux or macOS, and `pip install paho-mqtt`: {problem}") from None
+    return MqttFleet(service, plan, broker)
+
+
+async def simulate(
+    options: Options, namespace: str, plan: fleet.Plan, seconds: float | None, broker: tuple[str, int] | None
+) -> tuple[dict[str, int], list[str]]:
+    """Returns the figures and the wrong devices. Raises HoldfastError, CommandError."""
+    await create_namespace(options, namespace)
     async with open_client(options, namespace) as client:
         async for found in client.devices.list(plan.prefix):
             if found.labels.get("simulated") != "yes" and found.name.removeprefix(plan.prefix).isdecimal():
                 raise CommandError(f"{found.name!r} is not a simulated device: choose another --prefix")
-        devices = fleet.Fleet(client.devices, plan)
+        devices = _fleet_of(client.devices, plan, broker)
         reporter = asyncio.create_task(_report(devices))
         try:
             await devices.join()
             note(f"{plan.devices} devices are running; try: holdfast device list --differs -n {namespace}")
+            if plan.bad == BAD:
+                rollout = f"holdfast rollout start bad firmware={BAD['firmware']} --all --deadline 10s --wait"
+                note(f"to see a bad rollout stop: {rollout} -n {namespace}")
             await devices.live(seconds)
             wrong = await devices.check()
         except ExceptionGroup as group:

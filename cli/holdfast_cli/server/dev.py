@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import shlex
+import subprocess
+import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
@@ -12,8 +15,11 @@ from holdfast_cli.commands import CommandError, Options, note, output_option, ru
 from holdfast_cli.devices import fleet, simulate
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import bytes_text, count_text, parse_bytes, print_json_line
-from holdfast_cli.server import dev_layout, dev_security, dev_worker, requirements, supervisor
+from holdfast_cli.server import dev_layout, dev_security, dev_worker, mosquitto, requirements, supervisor
 from holdfast_cli.server.dev_layout import RequestedShape, Shape
+
+BROKER_OFFSET = 483
+"""Makes 7883 of the default port, beside a broker that the machine may have at 1883."""
 
 EXAMPLES = """
 # Three nodes, one shard, data in ./.holdfast; Ctrl-C stops them
@@ -27,6 +33,9 @@ $ holdfast dev --secure --data ./secure
 
 # With a thousand simulated devices
 $ holdfast dev --fleet
+
+# They speak MQTT, through Mosquitto and the bridge
+$ holdfast dev --fleet --mqtt
 
 # Choose the keys at which the shards start
 $ holdfast dev --split-at device/5 --split-at user/ --data ./cut
@@ -58,6 +67,10 @@ def register(root: click.Group) -> None:
 )  # fmt: skip
 @click.option("--secure", is_flag=True, help="Use TLS and turn rights on, also at later starts.")
 @click.option("--fleet", "has_fleet", is_flag=True, help="Also run `holdfast simulate-devices`.")
+@click.option(
+    "--mqtt", "has_broker", is_flag=True,
+    help=f"Also run Mosquitto, on the base port + {BROKER_OFFSET}, and a bridge to the namespace fleet.",
+)  # fmt: skip
 @output_option
 def dev(
     options: Options,
@@ -68,6 +81,7 @@ def dev(
     folder: Path,
     secure: bool,
     has_fleet: bool,
+    has_broker: bool,
 ) -> None:
     """Runs a cluster on this machine until Ctrl-C.
 
@@ -75,7 +89,7 @@ def dev(
     worker starts when a job exists.
     """
     requirements.check()
-    with dev_layout.locked(folder):
+    with dev_layout.locked(folder), ExitStack() as stack:
         requested = RequestedShape(
             nodes, shards, tuple(parse_bytes(text) for text in split_at), base_port, secure
         )
@@ -89,19 +103,34 @@ def dev(
             raise click.UsageError(
                 "with rights, leave out --fleet and run `holdfast simulate-devices` with the token"
             )
+        if has_broker and shape.secure:
+            raise click.UsageError("the broker of --mqtt lets everybody in, so it does not go with --secure")
         taken = dev_layout.ports_in_use(shape)
         if taken:
             raise CommandError(f"addresses in use: {', '.join(taken)}; choose another --base-port")
+        broker = _start_broker(stack, folder, shape) if has_broker else None
         dev_layout.write(folder, shape)
         dev_worker.write_config(folder)
         if shape.secure:
             dev_security.make_certificates(folder)
         note(f"starting {count_text(shape.nodes, 'node')}, data in {folder} ...")
-        run(_supervise(options, folder, shape, has_fleet))
+        run(_supervise(options, folder, shape, has_fleet, broker))
     note("stopped")
 
 
-async def _supervise(options: Options, folder: Path, shape: Shape, has_fleet: bool) -> None:
+def _start_broker(stack: ExitStack, folder: Path, shape: Shape) -> mosquitto.Mosquitto:
+    port = shape.base_port + BROKER_OFFSET
+    try:
+        return stack.enter_context(mosquitto.Mosquitto(folder.absolute() / "mosquitto", port=port))
+    except RuntimeError as problem:
+        raise CommandError(str(problem)) from None
+    except OSError as problem:
+        raise CommandError(f"no broker can start on port {port}: {problem}") from None
+
+
+async def _supervise(
+    options: Options, folder: Path, shape: Shape, has_fleet: bool, broker: mosquitto.Mosquitto | None
+) -> None:
     beside: list[asyncio.Task[None]] = []  # cancelled when the event loop ends
     processes = supervisor.Supervisor(folder, shape, note)
 
@@ -123,19 +152,35 @@ async def _supervise(options: Options, folder: Path, shape: Shape, has_fleet: bo
             _print_json(shape, secrets)
         else:
             _print_welcome(folder, shape, secrets)
-        if has_fleet:
-            beside.append(asyncio.create_task(_run_fleet(shape)))
+        if has_fleet or broker:
+            beside.append(asyncio.create_task(_run_fleet(shape, has_fleet, broker)))
 
     await processes.run(ready)
 
 
-async def _run_fleet(shape: Shape) -> None:
-    options = Options()
-    options.given = {"endpoints": ",".join(map(shape.address, shape.node_ids())), "timeout_s": 15}
+async def _run_fleet(shape: Shape, has_devices: bool, broker: mosquitto.Mosquitto | None) -> None:
+    options, endpoints = Options(), ",".join(map(shape.address, shape.node_ids()))
+    options.given = {"endpoints": endpoints, "timeout_s": 15}
     try:
-        await simulate.simulate(options, simulate.NAMESPACE, fleet.Plan(), None)
+        if broker:
+            await simulate.create_namespace(options, simulate.NAMESPACE)
+            await _create_bridge(endpoints, broker.url)
+        if has_devices:
+            address = (mosquitto.HOST, broker.port) if broker else None
+            await simulate.simulate(options, simulate.NAMESPACE, fleet.Plan(bad=simulate.BAD), None, address)
     except (HoldfastError, CommandError) as problem:
         note(f"the fleet has stopped: {problem}")
+
+
+async def _create_bridge(endpoints: str, url: str) -> None:
+    words = ("mqtt", "create", "--to", url, "--replace", "-n", simulate.NAMESPACE, "--endpoints", endpoints)
+    command = await asyncio.create_subprocess_exec(
+        sys.executable, "-P", "-m", "holdfast_cli", *words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+    )
+    _, said = await command.communicate()
+    if command.returncode:
+        raise CommandError(f"`holdfast mqtt create` has failed: {said.decode().strip()}")
+    note(f"the devices of the namespace {simulate.NAMESPACE} can connect to {url}")
 
 
 def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:

@@ -1,0 +1,148 @@
+"""A simulated device that speaks MQTT, as firmware for AWS's shadows does.
+
+It subscribes and asks for its shadow after each connect, drops messages with a lower version, and repeats a
+request until it is accepted. It asks for nothing while it stays connected, so a lost delta is not repaired.
+paho runs on the event loop: its own thread for each device would not scale to thousands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import re
+import secrets
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, cast
+
+from holdfast.devices import Changes
+from paho.mqtt.client import Client, MQTTMessage
+from paho.mqtt.enums import CallbackAPIVersion
+
+REPEAT_S: Final = 4.0
+RECONNECT_S: Final = (0.5, 3.0)
+TOPICS: Final = ("update/delta", "get/accepted", "get/rejected", "update/accepted", "update/rejected")
+NOT_FOUND: Final = 404
+
+
+class _Request(NamedTuple):
+    token: str
+    body: dict[str, Any]
+    sent: float
+
+
+class Firmware:
+    """One device.
+
+    Attributes:
+        settled: it is connected, has its shadow, and its last report was accepted.
+        problem: why it is not settled.
+    """
+
+    def __init__(
+        self, broker: tuple[str, int], name: str, take: Callable[[Changes], dict[str, Any] | None]
+    ) -> None:
+        """take: applies a delta or all desired fields, and returns what to report, if anything."""
+        self.settled, self.problem = asyncio.Event(), "it is not connected"
+        self._broker, self._name, self._take = broker, name, take
+        level = re.sub("[%/+#]", lambda found: f"%{ord(found[0]):02X}", name)
+        self._topic = f"$aws/things/{level}/shadow/"
+        self._client: Client | None = None
+        self._open: dict[str, _Request] = {}
+        self._version = 0
+
+    async def run(self) -> None:
+        """Stays connected until it is cancelled."""
+        while True:
+            client = Client(CallbackAPIVersion.VERSION2, self._name)
+            try:
+                await asyncio.to_thread(client.connect, *self._broker)
+            except OSError as problem:
+                self.problem = f"it cannot connect: {problem}"
+            else:
+                await self._serve(client)
+            await asyncio.sleep(random.uniform(*RECONNECT_S))
+
+    def report(self, fields: dict[str, Any]) -> None:
+        """Sends them, with those of a report that is not accepted yet. Nothing happens while it is away."""
+        earlier = self._open["update"].body["state"]["reported"] if "update" in self._open else {}
+        self._ask("update", {"state": {"reported": earlier | fields}})
+
+    async def _serve(self, client: Client) -> None:
+        """Returns when the connection is lost."""
+        loop, lost, link = asyncio.get_running_loop(), asyncio.Event(), cast("socket.socket", client.socket())
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+        def read() -> None:
+            client.loop_read()
+            if client.want_write():
+                client.loop_write()
+
+        def forget(*_: object) -> None:
+            loop.remove_reader(link.fileno())
+            client.on_socket_close = self._client = None
+            self.settled.clear()
+            lost.set()
+
+        client.on_connect, client.on_message, client.on_socket_close = self._connected, self._received, forget
+        client.on_subscribe = lambda *_: self._ask("get", {})
+        self._client, self._open, self._version = client, {}, 0
+        self.problem = "the broker does not answer"
+        loop.add_reader(link.fileno(), read)
+        try:
+            while not lost.is_set():
+                client.loop_misc()
+                self._repeat()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(REPEAT_S / 2):
+                        await lost.wait()
+        finally:
+            if not lost.is_set():
+                forget()
+                link.close()
+
+    def _connected(self, client: Client, _data: object, _flags: object, reason: Any, _more: object) -> None:
+        if reason.is_failure:
+            self.problem = f"the broker refuses it: {reason}"
+        else:
+            client.subscribe([(self._topic + each, 1) for each in TOPICS])
+
+    def _ask(self, verb: str, body: dict[str, Any], token: str = "") -> None:
+        if self._client is None:
+            return
+        if not token:
+            token, self.problem = secrets.token_hex(8), f"no bridge answers {self._topic}{verb}"
+        self._open[verb] = _Request(token, body, time.monotonic())
+        self.settled.clear()
+        self._client.publish(self._topic + verb, json.dumps(body | {"clientToken": token}), qos=1)
+
+    def _repeat(self) -> None:
+        for verb, (token, body, sent) in list(self._open.items()):
+            if time.monotonic() > sent + REPEAT_S:
+                self._ask(verb, body, token)
+
+    def _received(self, _client: Client, _data: object, message: MQTTMessage) -> None:
+        verb, _, kind = message.topic.removeprefix(self._topic).partition("/")
+        body = json.loads(message.payload)
+        if kind == "delta":
+            self._apply(body["version"], Changes(body["state"], ""), differs=True)
+        elif verb in self._open and body.get("clientToken") == self._open[verb].token:
+            if kind == "rejected" and body["code"] != NOT_FOUND:
+                self.problem = f"its {verb} is rejected: {body['message']}"
+                return
+            del self._open[verb]
+            if verb == "get":
+                state = body.get("state", {})
+                everything = Changes(state.get("desired", {}), "", full=True)
+                self._apply(body.get("version", 0), everything, differs="delta" in state)
+            if not self._open:
+                self.settled.set()
+
+    def _apply(self, version: int, changes: Changes, *, differs: bool) -> None:
+        if version >= self._version:
+            self._version = version
+            if (fields := self._take(changes)) is not None and differs:
+                self.report(fields)
