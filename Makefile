@@ -71,6 +71,10 @@ chaos-recover: setup ## destroy a majority under load and recover, once for each
 	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-write-behind: setup ## kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
 	$(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-rollout: setup ## a bad setting for 10 000 devices stops by itself; a good one reaches 100 000 under kills
+	$(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-mqtt: setup ## 1000 MQTT devices: the time to a delta, then restarts of broker, bridge and nodes (needs Mosquitto)
+	$(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 conformance: setup ## six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
 example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
@@ -95,4 +99,4 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 
 .PHONY: help setup run test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example outages conformance \
-  chaos-write-behind example-write-behind example-regions
+  chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions

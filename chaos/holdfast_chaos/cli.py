@@ -18,10 +18,13 @@ from typing import Any, Final, NoReturn
 
 import click
 import uvloop
+from holdfast_cli.server import mosquitto
 
 from holdfast_chaos.campaign import line_of, lines, next_seed, options_of, summary, table
 from holdfast_chaos.cluster import host_network, releases
 from holdfast_chaos.cluster.node_process import NodeEndedError
+from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run
+from holdfast_chaos.fleets.stage import Programs
 from holdfast_chaos.history.record import Header, RecordError
 from holdfast_chaos.history.record_file import load
 from holdfast_chaos.linearizability.search import STEPS_MAX
@@ -77,6 +80,29 @@ def _availability_options(function: Callable[..., None]) -> Callable[..., None]:
         show_default=True,
         help="Writes must succeed within this time after a fault is healed.",
     )(function)
+
+
+def _job_options(function: Callable[..., None]) -> Callable[..., None]:
+    """--seed, --program, --worker-program, --out."""
+    for option in (
+        click.option(
+            "--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]"
+        ),
+        click.option(
+            "--worker-program", default="holdfast.cli", help="The same for a worker's command line."
+        ),
+        click.option(
+            "--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`."
+        ),
+        click.option(
+            "--seed",
+            type=int,
+            default=lambda: time.time_ns() % 1_000_000,
+            help="For requests and faults. [default: from the clock]",
+        ),
+    ):
+        function = option(function)
+    return function
 
 
 @click.group("holdfast_chaos")
@@ -317,12 +343,9 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
 @root.command("write-behind")
 @click.option("--faults", type=click.IntRange(1), default=100, show_default=True, help="Kills and pauses.")
 @click.option("--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Writes per second.")
-@click.option("--seed", type=int, help="For requests and faults. [default: from the clock]")
-@click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
-@click.option("--worker-program", default="holdfast.cli", help="The same for the command line of a worker.")
-@click.option("--out", type=click.Path(path_type=Path), help="A new folder. [default: chaos-runs/TIME]")
+@_job_options
 def write_behind_command(
-    faults: int, rate: float, seed: int | None, program: str, worker_program: str, out: Path | None
+    faults: int, rate: float, seed: int, program: str, worker_program: str, out: Path | None
 ) -> None:
     """Kills and pauses workers, nodes and PostgreSQL under a write-behind job, and checks the table.
 
@@ -340,7 +363,7 @@ def write_behind_command(
         raise click.UsageError(f"{problem}: run it in the root of a checkout, after `make setup`") from None
     if not postgres.IS_INSTALLED:
         raise click.UsageError("PostgreSQL is not installed: apt-get install postgresql")
-    seed, folder = time.time_ns() % 1_000_000 if seed is None else seed, _new_folder(out)
+    folder = _new_folder(out)
     options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
     # PostgreSQL is no child of the harness, so it would outlive a sudden end.
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
@@ -388,6 +411,62 @@ def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
         else _LIMITS._replace(rate=options.rate)
     )
     _end_with(regions_judge.judge(seen, limits), folder)
+
+
+@root.command("rollout")
+@click.option("--bad", type=click.IntRange(500), default=10_000, show_default=True, help="Its devices.")
+@click.option("--good", type=click.IntRange(100), default=100_000, show_default=True, help="Its devices.")
+@click.option("--kills", type=click.IntRange(2), default=6, show_default=True, help="In the good rollout.")
+@_job_options
+def rollout_command(out: Path | None, program: str, worker_program: str, **facts: Any) -> None:
+    """Checks that a bad rollout stops and is undone, and that a good one reaches each device once.
+
+    \b
+    Examples:
+      # 10 000 and 100 000 devices
+      python -m holdfast_chaos rollout
+      # Smaller, with a planted bug in the workers
+      python -m holdfast_chaos rollout --good 1000 --worker-program "tests.planted NAME holdfast.cli"
+    """  # noqa: D301 - \b is click's, not Python's
+    folder = _new_folder(out)
+    seen = _run_fleet(rollout_run.run, rollout_run.Options(**facts), folder, program, worker_program)
+    _end_with(rollout_judge.judge(seen), folder)
+
+
+@root.command("mqtt")
+@click.option("--devices", type=click.IntRange(50, 10_000), default=1000, show_default=True)
+@click.option(
+    "--time", "seconds", type=click.FloatRange(0, mqtt_run.ROUND_S), default=mqtt_run.ROUND_S,
+    show_default=True, help="Of the measurement.",
+)  # fmt: skip
+@click.option("--patient", is_flag=True, help="For a busy machine: judge the data, but not the time.")
+@_job_options
+def mqtt_command(out: Path | None, program: str, worker_program: str, patient: bool, **facts: Any) -> None:
+    """Times the deltas of MQTT devices, then restarts broker, bridge and nodes. No change may be missed.
+
+    \b
+    Examples:
+      # 1000 devices
+      python -m holdfast_chaos mqtt
+    """  # noqa: D301 - \b is click's, not Python's
+    if mosquitto.PROGRAM is None:
+        raise click.UsageError("Mosquitto is not installed: apt-get install mosquitto")
+    folder = _new_folder(out)
+    seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
+    _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)
+
+
+def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *programs: str) -> Any:
+    began, started = time.monotonic(), Programs(*(("-m", *each.split()) for each in programs))
+
+    def say(line: str) -> None:
+        click.echo(f"{time.monotonic() - began:4.0f} s  {line}", err=True)
+
+    say(f"seed {options.seed}; the logs are in {folder}")
+    try:
+        return uvloop.run(perform(options, started, folder.resolve(), say))
+    except NodeEndedError as problem:
+        raise NoRunError(str(problem)) from problem
 
 
 def _new_folder(out: Path | None) -> Path:

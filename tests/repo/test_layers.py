@@ -67,6 +67,7 @@ PURE = (
     "holdfast_chaos.plan.workload_generators",
     "holdfast_chaos.checkers.guarantees",
     "holdfast_chaos.record_check",
+    "holdfast_chaos.fleets.*_judge",
     "holdfast_chaos.recovery.judge",
     "holdfast_chaos.regions.judge",
     "holdfast_chaos.write_behind.judge",

@@ -1,0 +1,124 @@
+"""Devices stay connected to Mosquitto while their settings change: first in peace, then across each fault.
+
+A delta has all differing fields, so a later change would repair a lost one. Hence a device gets at most one
+change in each round, and the next round waits until all have arrived.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from holdfast.devices import Changes
+from holdfast_cli.devices.firmware import Firmware
+from holdfast_cli.server.mosquitto import HOST, Mosquitto
+
+from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, Change, Observed, Taken
+from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
+from holdfast_chaos.workloads.tasks import now_ms
+
+FIELD: Final = "number"
+DOWN_S: Final = 1.0
+AROUND_S: Final = 0.5
+"""Changes begin so long before a fault, and end so long after it."""
+ROUND_S: Final = 15.0
+"""The rate of changes is such that each device would have one in this time."""
+
+
+class Options(NamedTuple):
+    """seconds: of the changes without a fault."""
+
+    seed: int
+    devices: int
+    seconds: float
+
+
+async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> Observed:
+    """The logs are written to `folder`."""
+    seen = Observed()
+    with Mosquitto(folder / "broker") as broker:
+        destinations = {"default": {"broker": broker.url}}
+        async with staged(folder, programs, seen.failures, workers=1, destinations=destinations) as stage:
+            await _Run(options, stage, broker, seen, say).perform()
+    return seen
+
+
+class _Run:
+    def __init__(
+        self, options: Options, stage: Stage, broker: Mosquitto, seen: Observed, say: Callable[[str], None]
+    ) -> None:
+        self._options, self._stage, self._broker, self._seen, self._say = options, stage, broker, seen, say
+        self._rng, self._values = random.Random(options.seed), itertools.count(1)
+        self._names = [f"lamp-{number}" for number in range(options.devices)]
+        address = (HOST, broker.port)
+        self._firmware = [Firmware(address, name, partial(self._take, name)) for name in self._names]
+
+    def _take(self, name: str, changes: Changes) -> dict[str, Any]:
+        self._seen.taken[name].append(Taken(changes.patch.get(FIELD, -1), now_ms()))
+        return changes.patch
+
+    async def perform(self) -> None:
+        devices, settings = self._stage.client.devices, {FIELD: 0}
+        await for_each(self._names, lambda name: devices.update(name, settings, reported=settings))
+        await self._stage.command("mqtt", "create")
+        async with asyncio.TaskGroup() as tasks:
+            connections = [tasks.create_task(firmware.run()) for firmware in self._firmware]
+            await self._settled()
+            self._say(f"{len(connections)} devices are connected")
+            await self._round(QUIET, partial(asyncio.sleep, self._options.seconds))
+            for fault in FAULTS:
+                await self._round(fault, partial(self._inject, fault))
+            self._seen.reported = {found.name: found.reported[FIELD] async for found in devices.list()}
+            for connection in connections:
+                connection.cancel()
+
+    async def _settled(self) -> None:
+        everyone = self._firmware
+        await until(lambda: sum(f.settled.is_set() for f in everyone), len(everyone), "devices with answers")
+
+    async def _round(self, fault: str, during: Callable[[], Awaitable[None]]) -> None:
+        made: list[Change] = []
+
+        async def change(name: str) -> None:
+            value, sent_ms = next(self._values), now_ms()
+            await patiently(partial(self._stage.client.devices.update, name, {FIELD: value}))
+            made.append(Change(name, value, fault, sent_ms, 0))
+
+        async def keep_changing() -> None:
+            began_ms, step_ms = now_ms(), 1000 * ROUND_S / len(self._names)
+            for number, name in enumerate(self._rng.sample(self._names, len(self._names))):
+                await asyncio.sleep(max(0, began_ms + number * step_ms - now_ms()) / 1000)
+                tasks.create_task(change(name))
+
+        async with asyncio.TaskGroup() as tasks:
+            changing = tasks.create_task(keep_changing())
+            await asyncio.sleep(AROUND_S)
+            await during()
+            await asyncio.sleep(AROUND_S)
+            changing.cancel()
+        taken = self._seen.taken
+        with suppress(TimeoutError):  # the judge names those that are missing
+            await until(lambda: sum(taken[c.device][-1].value == c.value for c in made), len(made), "arrived")
+        self._seen.changes += [each._replace(due_ms=now_ms()) for each in made]
+        await self._settled()
+        self._say(f"{len(made)} changes with the fault: {fault}")
+
+    async def _inject(self, fault: str) -> None:
+        stage, broker = self._stage, self._broker
+        processes = {
+            "bridge killed": stage.workers,
+            "leader killed": [await stage.leader()],
+            "all killed": [*stage.cluster.nodes.values(), *stage.workers],
+        }.get(fault, ())
+        hits_broker = fault.startswith(("broker", "all"))
+        if hits_broker:
+            broker.stop(kill=fault != "broker stopped")
+        await restart(*processes, after_s=DOWN_S)
+        if hits_broker:
+            broker.start()

@@ -1,0 +1,149 @@
+"""The devices of one rollout, and a watch that records each write of their desired section.
+
+It watches keys, because `Devices.Watch` would count as the device's fetch. It also wakes the devices.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, Final
+
+import holdfast
+from holdfast._shared.documents.document import Document
+from holdfast.types import Event, EventKind
+
+from holdfast_chaos.fleets.rollout_judge import BAD, GOOD, Seen
+from holdfast_chaos.fleets.stage import CALLS_AT_ONCE, for_each, patiently, until
+from holdfast_chaos.workloads.tasks import is_wanted
+
+FIELD: Final = "interval"
+LABELS: Final = {"model": "new"}
+OTHERS: Final = 20
+"""Devices with the same prefix, but other labels."""
+OFFLINE_SHARE: Final = 0.1
+OWN_DOCUMENTS_MAX: Final = 10_000
+"""A larger fleet gets copies of a hundred documents, which is much faster."""
+FETCHING_SHARE: Final = 0.05
+"""Of the devices that get the good value. The others report what the watch shows, as after a pushed delta."""
+
+
+class Fleet:
+    """A device that has the bad value never reports it.
+
+    Attributes:
+        written: the selected devices whose desired section has been written, in that order.
+    """
+
+    def __init__(self, client: holdfast.Client, prefix: str, size: int, seen: Seen, seed: int) -> None:
+        self._client, self._prefix, self._seen = client, prefix, seen
+        self._rng = random.Random(f"{prefix} {seed}")
+        self._names = [f"{prefix}{number}" for number in range(size)]
+        self._others = [f"{prefix}old-{number}" for number in range(OTHERS)]
+        self._offline = set(self._rng.sample(self._names, round(size * OFFLINE_SHARE)))
+        self._revisions: dict[str, int] = {}
+        self._points: dict[str, str] = {}
+        self._woken: asyncio.Queue[str] = asyncio.Queue()
+        self._syncing: set[str] = set()
+        self._marks = 0
+        self.written: dict[str, None] = {}
+
+    async def create(self) -> None:
+        """Each has a value of its own, and every seventh none."""
+        client, own = (
+            self._client,
+            self._names if len(self._names) <= OWN_DOCUMENTS_MAX else self._names[:100],
+        )
+
+        async def provision(numbered: tuple[int, str]) -> None:
+            number, name = numbered
+            settings: dict[str, Any] = {"mode": "eco"} | ({FIELD: number} if number % 7 else {})
+            labels = {"model": "old"} if name in self._others else LABELS
+            await client.devices.update(name, settings, reported=settings, labels=labels)
+
+        await for_each(enumerate([*own, *self._others]), provision)
+        if copies := self._names[len(own) :]:
+            stored = [(await client.get(name)).value or b"" for name in own]
+            for start in range(0, len(copies), 5000):
+                await client.put_many({name: self._rng.choice(stored) for name in copies[start:][:5000]})
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Enters when the watch has seen every document."""
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(self._watch())]
+            tasks += [group.create_task(self._serve()) for _ in range(CALLS_AT_ONCE)]
+            await until(self._revisions.__len__, len(self._names) + OTHERS, "documents in the watch")
+            yield
+            for task in tasks:
+                task.cancel()
+
+    def bring_back(self) -> None:
+        """The devices that were offline return."""
+        returning, self._offline = self._offline, set()
+        self._wake(sorted(returning))
+
+    async def settle(self) -> None:
+        """Returns when the watch has seen every write so far, and the devices have synced."""
+        marks = [f"{self._prefix}mark-{number}" for number in range(50)]  # some are in each shard
+        goal = self._marks + len(marks)
+        await self._client.put_many(dict.fromkeys(marks, b""))
+        await for_each(marks, self._client.delete)
+        await until(lambda: self._marks, goal, "marks in the watch")
+        await self._woken.join()
+
+    async def _watch(self) -> None:
+        is_live = False
+        async with self._client.watch(prefix=self._prefix, or_snapshot=True) as events:
+            async for event in events:
+                if not isinstance(event, Event):
+                    self._seen.gaps += is_live and event.kind is holdfast.MarkKind.SNAPSHOT_BEGINS
+                elif event.value:
+                    self._record(event.key.decode(), event.value, event.revision)
+                    is_live = len(self._revisions) == len(self._names) + OTHERS
+                else:
+                    self._marks += event.kind is EventKind.DELETED
+
+    def _record(self, name: str, stored: bytes, key_revision: int) -> None:
+        document = Document(name, stored, key_revision, 0)
+        if (revision := document.revision("desired")) == self._revisions.get(name):
+            return
+        self._revisions[name] = revision
+        histories = self._seen.others if name in self._others else self._seen.desired
+        values = histories.setdefault(name, [])
+        values.append(document.values("desired").get(FIELD))
+        if values[1:] and histories is self._seen.desired:
+            self.written[name] = None
+            self._wake([name])
+
+    def _wake(self, names: Iterable[str]) -> None:
+        for name in names:
+            if name not in self._offline:
+                self._woken.put_nowait(name)
+
+    async def _serve(self) -> None:
+        while is_wanted():
+            name = await self._woken.get()
+            while name in self._syncing:  # noqa: ASYNC110 - rare
+                await asyncio.sleep(0.05)
+            self._syncing.add(name)
+            await self._sync(name)
+            self._syncing.remove(name)
+            self._woken.task_done()
+
+    async def _sync(self, name: str) -> None:
+        applied, devices = self._seen.applied, self._client.devices
+        if self._seen.desired[name][-1] == GOOD and self._rng.random() > FETCHING_SHARE:
+            await patiently(partial(devices.update, name, reported={FIELD: GOOD}))
+            return
+        report = None
+        while True:
+            changes = await patiently(partial(devices.sync, name, self._points.get(name), report))
+            self._points[name] = changes.point
+            if not changes:
+                return
+            applied[name] = changes.applied_to({FIELD: applied.get(name)}).get(FIELD)
+            report = None if applied[name] == BAD else {FIELD: applied[name]}

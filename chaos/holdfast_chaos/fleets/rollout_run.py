@@ -1,0 +1,120 @@
+"""A bad rollout that must stop and be undone, and then a good one, while workers and nodes are killed."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from holdfast_chaos.fleets.rollout_fleet import FIELD, LABELS, Fleet
+from holdfast_chaos.fleets.rollout_judge import BAD, CANARY_PERCENT, GOOD, Observed, Seen
+from holdfast_chaos.fleets.stage import STALL_S_MAX, Programs, Stage, patiently, restart, staged, until
+
+DEADLINE_S: Final = 3
+"""For the devices of the bad rollout."""
+WRITING_S_MIN: Final = 10
+"""The rate of the good rollout leaves so much time for its kills."""
+BY_HAND: Final = 1_000_000_000
+UNDER_WAY: Final = ("running", "aborting", "undoing")
+
+
+class Options(NamedTuple):
+    """bad, good: the devices of each rollout. kills: in the good one."""
+
+    seed: int
+    bad: int
+    good: int
+    kills: int
+
+
+async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> Observed:
+    """The logs are written to `folder`."""
+    seen = Observed()
+    async with staged(folder, programs, seen.failures, workers=2, destinations={}) as stage:
+        steps = _Steps(options, stage, seen, say)
+        for name, rollout in (("bad", steps.bad), ("good", steps.good)):
+            began = time.monotonic()
+            await rollout()
+            seen.counts[f"seconds_of_the_{name}_rollout"] = round(time.monotonic() - began)
+    return seen
+
+
+class _Steps:
+    def __init__(self, options: Options, stage: Stage, seen: Observed, say: Callable[[str], None]) -> None:
+        self._options, self._stage, self._seen, self._say = options, stage, seen, say
+        self._client = stage.client
+
+    async def bad(self) -> None:
+        """Its worker is killed after the first write."""
+        seen = self._seen.bad
+        fleet = await self._fleet("bad", self._options.bad, seen)
+        async with fleet.running():
+            await self._start("bad", BAD, "--deadline", f"{DEADLINE_S}s")
+            await until(fleet.written.__len__, 1, "devices with the bad value")
+            await restart(await self._stage.holder())
+            await self._rest("bad", seen)
+            await fleet.settle()
+            if seen.states == ["aborted"]:
+                await self._set_by_hand(seen)
+                await self._stage.command("rollout", "undo", "bad")
+                await self._rest("bad", seen)
+                await fleet.settle()
+            fleet.bring_back()
+            await fleet.settle()
+
+    async def _set_by_hand(self, seen: Seen) -> None:
+        """One device gets another value, and one the bad value that it has. Both must survive the undo."""
+        having = [name for name, values in seen.desired.items() if values[-1] == BAD]
+        for name, value in zip(having, (BY_HAND, BAD), strict=False):
+            await self._client.devices.update(name, {FIELD: value})
+            seen.by_hand[name] = value
+
+    async def good(self) -> None:
+        """The kills are spread over its writes. The devices that are offline return after the last."""
+        seen, size, kills = self._seen.good, self._options.good, self._options.kills
+        fleet = await self._fleet("good", size, seen)
+        async with fleet.running():
+            await self._start("good", GOOD, "--rate", str(size // WRITING_S_MIN))
+            for number in range(kills):
+                await until(fleet.written.__len__, size * (number + 1) // (kills + 1), "devices written")
+                if (written := len(fleet.written)) < size:
+                    victim = await (self._stage.leader() if number % 2 else self._stage.holder())
+                    self._say(f"{written} are written: killing {victim.role} {victim.number}")
+                    await restart(victim)
+                    self._seen.counts[f"{victim.role}_kills"] += 1
+            await until(fleet.written.__len__, size, "devices written")
+            self._say("all are written; those that were offline return")
+            fleet.bring_back()
+            await fleet.settle()
+            await self._rest("good", seen)
+            await fleet.settle()
+
+    async def _fleet(self, name: str, size: int, seen: Seen) -> Fleet:
+        self._say(f"creating {size} devices for the {name} rollout")
+        fleet = Fleet(self._client, f"{name}-", size, seen, self._options.seed)
+        await fleet.create()
+        return fleet
+
+    async def _start(self, name: str, value: int, *more: str) -> None:
+        selection = ["--prefix", f"{name}-", *(f"--label={key}={text}" for key, text in LABELS.items())]
+        plan = ["--canary", f"{CANARY_PERCENT}%", "--soak", "1s", *more]
+        await self._stage.command("rollout", "start", name, json.dumps({FIELD: value}), *selection, *plan)
+        self._say(f"the {name} rollout has started")
+
+    async def _rest(self, name: str, seen: Seen) -> None:
+        """Waits until it ends or stands still, and records its status."""
+        since = time.monotonic()
+        while True:
+            status = await patiently(partial(self._client.rollouts.get, name))
+            assert status is not None
+            if status.counts != seen.counts:
+                seen.counts, since = dict(status.counts), time.monotonic()
+            if status.state not in UNDER_WAY or time.monotonic() > since + STALL_S_MAX:
+                seen.states.append(status.state)
+                self._say(f"the {name} rollout is {status.state}: {status.reason or seen.counts}")
+                return
+            await asyncio.sleep(0.5)

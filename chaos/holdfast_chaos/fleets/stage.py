@@ -1,0 +1,155 @@
+"""Three nodes and some workers, for a run whose only faults are kills."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+import holdfast
+from holdfast import HoldfastError
+from holdfast_worker.store import Jobs
+
+from holdfast_chaos.cluster import layout
+from holdfast_chaos.cluster.admin import CALL_ERRORS
+from holdfast_chaos.cluster.cluster import Cluster
+from holdfast_chaos.cluster.holdfast_cli import CommandFailedError, checked_cli
+from holdfast_chaos.cluster.node_process import NodeEndedError, NodeProcess
+from holdfast_chaos.cluster.worker_process import WorkerProcess
+
+T = TypeVar("T")
+
+NAMESPACE: Final = "fleet"
+CALLS_AT_ONCE: Final = 128
+STALL_S_MAX: Final = 60.0
+"""A step that makes no progress for so long has failed."""
+
+
+class Programs(NamedTuple):
+    """Python arguments that run a node, and the command line of a worker."""
+
+    node: tuple[str, ...]
+    worker: tuple[str, ...]
+
+
+class _DirectCluster(Cluster):
+    """It has no proxies: they would share the harness's event loop with the devices, and delay both."""
+
+    def __init__(self, home: Path, program: tuple[str, ...]) -> None:
+        super().__init__(home, program=program)
+        self.proxies.clear()
+
+    def _node_specs(self, count: int) -> tuple[layout.NodeSpec, ...]:
+        return tuple(spec._replace(proxy=spec.port) for spec in super()._node_specs(count))
+
+
+class Stage(NamedTuple):
+    """client: for NAMESPACE."""
+
+    cluster: Cluster
+    workers: Sequence[WorkerProcess]
+    client: holdfast.Client
+
+    async def command(self, *words: str) -> str:
+        """The output of a command for NAMESPACE. Raises CommandFailedError."""
+        where = ("-n", NAMESPACE, "--endpoints", self.cluster.endpoints, "--timeout", "30s")
+        return (await checked_cli(*words, *where)).stdout
+
+    async def holder(self) -> WorkerProcess:
+        """The worker that runs a job."""
+        async with asyncio.timeout(STALL_S_MAX):
+            while True:
+                for entry in await patiently(lambda: Jobs(self.client).entries(NAMESPACE)):
+                    for worker in self.workers:
+                        if entry.holder.endswith(f":{worker.pid}"):
+                            return worker
+                await asyncio.sleep(0.2)
+
+    async def leader(self) -> NodeProcess:
+        """The node that leads most shards."""
+        return self.cluster.nodes[await self.cluster.most_leading()]
+
+
+@asynccontextmanager
+async def staged(
+    folder: Path,
+    programs: Programs,
+    failures: list[str],
+    *,
+    workers: int,
+    destinations: Mapping[str, Mapping[str, str]],
+) -> AsyncIterator[Stage]:
+    """A step that fails inside the block ends it, and is added to `failures`."""
+    async with AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(_DirectCluster(folder, programs.node))
+        await cluster.start(init=True)
+        environment = {"HOLDFAST_ENDPOINTS": cluster.endpoints}
+        started = [
+            WorkerProcess(number, folder, destinations, environment, command=programs.worker)
+            for number in range(1, workers + 1)
+        ]
+        for worker in started:
+            worker.start()
+            stack.callback(worker.kill)
+        create = f"namespace create {NAMESPACE} --hashed --noevict --shards 3 --timeout 30s"
+        await checked_cli(*create.split(), environment=environment)
+        connection = holdfast.connect(cluster.endpoints, namespace=NAMESPACE, timeout_s=30)
+        client = await stack.enter_async_context(connection)
+        try:
+            yield Stage(cluster, started, client)
+        except* (HoldfastError, CommandFailedError, NodeEndedError, *CALL_ERRORS) as problems:
+            failures += [f"{type(problem).__name__}: {problem}" for problem in _leaves(problems)]
+
+
+def _leaves(problem: BaseException) -> list[BaseException]:
+    if isinstance(problem, BaseExceptionGroup):
+        return [leaf for inner in problem.exceptions for leaf in _leaves(inner)]
+    return [problem]
+
+
+async def restart(*processes: NodeProcess, after_s: float = 1.0) -> None:
+    """Kills them, and returns when they are ready again."""
+    for process in processes:
+        if not process.kill():
+            raise NodeEndedError(f"{process.role} {process.number} ended by itself: {process.log_tail()}")
+    await asyncio.sleep(after_s)
+    for process in processes:
+        process.start()
+    for process in processes:
+        await process.ready()
+
+
+async def patiently(call: Callable[[], Awaitable[T]]) -> T:
+    """Repeats a call that is safe to repeat, as during an election."""
+    for _ in range(3):
+        with suppress(HoldfastError):
+            return await call()
+        await asyncio.sleep(1)
+    return await call()
+
+
+async def for_each(items: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
+    """Acts on many at a time."""
+    waiting = iter(items)
+
+    async def work() -> None:
+        for item in waiting:
+            await act(item)
+
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(CALLS_AT_ONCE):
+            tasks.create_task(work())
+
+
+async def until(count: Callable[[], int], goal: int, what: str) -> None:
+    """Waits for a count to reach its goal. Raises TimeoutError if it stands still."""
+    clock = asyncio.get_running_loop().time
+    last, since = count(), clock()
+    while (now := count()) < goal:
+        if now != last:
+            last, since = now, clock()
+        elif clock() > since + STALL_S_MAX:
+            raise TimeoutError(f"{what}: {now} of {goal}, and no more for {STALL_S_MAX:g} s")
+        await asyncio.sleep(0.05)

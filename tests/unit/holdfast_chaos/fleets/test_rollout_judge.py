@@ -1,0 +1,59 @@
+"""Each rule of a run of rollouts can fail, and what is allowed passes."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+from holdfast_chaos.fleets.rollout_judge import BAD, GOOD, Observed, Seen, judge
+from holdfast_chaos.verdict import Verdict
+
+
+def valid():
+    """The canary of the bad rollout is 3 of 300."""
+    desired = {f"d{number}": [number] for number in range(4, 301)}
+    desired |= {"own": [1, BAD, 1], "none": [None, BAD, None], "hand": [3, BAD, BAD]}
+    bad = Seen(desired, {"other": [5]}, {"hand": BAD}, {"own": 1, "none": None}, ["aborted", "undone"])
+    good = Seen({"a": [1, GOOD], "b": [None, GOOD]}, states=["done"], counts={"succeeded": 2, "failed": 0})
+    return Observed(bad, good, Counter(worker_kills=1, node_kills=1))
+
+
+def test_a_run_without_a_flaw_is_valid():
+    """The other tests change one thing of it."""
+    assert judge(valid()).verdict is Verdict.VALID
+
+
+@pytest.mark.parametrize(
+    ("rollout", "part", "name", "value", "rule"),
+    [
+        ("bad", "desired", "d9", [9, BAD, 9], "canary"),
+        ("bad", "desired", "d9", [9, 1], "undo"),
+        ("bad", "desired", "hand", [3, BAD, BAD, 3], "hand"),
+        ("bad", "states", 0, "done", "abort"),
+        ("bad", "states", 1, "undoing", "abort"),
+        ("bad", "others", "other", [5, 5], "stray"),
+        ("bad", "applied", "own", BAD, "device"),
+        ("good", "desired", "a", [1, GOOD, GOOD], "twice"),
+        ("good", "desired", "a", [1], "missed"),
+        ("good", "counts", "succeeded", 3, "status"),
+        ("good", "counts", "unchanged", 1, "status"),
+        ("good", "states", 0, "aborted", "status"),
+    ],
+)
+def test_each_rule_can_fail(rollout, part, name, value, rule):
+    """Alone, so that none hides behind another."""
+    seen = valid()
+    getattr(getattr(seen, rollout), part)[name] = value
+    result = judge(seen)
+
+    assert (result.verdict, [finding.rule for finding in result.findings]) == (Verdict.INVALID, [rule])
+
+
+def test_a_run_that_proves_nothing_does_not_pass():
+    """A failed step, a gap in the watch, or no kill."""
+    failed, gapped, calm = valid(), valid(), valid()
+    failed.failures.append("a worker ended")
+    gapped.good.gaps = 1
+    del calm.counts["node_kills"]
+
+    assert [judge(seen).verdict for seen in (failed, gapped, calm)] == ["invalid", "unknown", "void"]
