@@ -17,6 +17,7 @@ from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.raft_bugs import RAFT_BUGS
 from tests.planted.read_bugs import READ_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
+from tests.planted.rollout_bugs import ROLLOUT_BUGS
 
 BUGS = {
     bug.name: bug

@@ -44,6 +44,7 @@ class Fleet:
         self._names = [f"{prefix}{number}" for number in range(size)]
         self._others = [f"{prefix}old-{number}" for number in range(OTHERS)]
         self._offline = set(self._rng.sample(self._names, round(size * OFFLINE_SHARE)))
+        seen.offline = len(self._offline)
         self._revisions: dict[str, int] = {}
         self._points: dict[str, str] = {}
         self._woken: asyncio.Queue[str] = asyncio.Queue()

@@ -30,6 +30,7 @@ class Seen:
         applied: the value that a device has in the end, if it has synced.
         states: those in which the rollout has come to rest, in their order.
         counts: of its last status.
+        offline: how many devices were away until it had ended.
         gaps: how often the watch of the documents has fallen behind a shard's history.
     """
 
@@ -39,6 +40,7 @@ class Seen:
     applied: dict[str, Value] = field(default_factory=dict)
     states: list[str] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
+    offline: int = 0
     gaps: int = 0
 
 
@@ -109,6 +111,8 @@ def _of_the_good(seen: Seen) -> Iterator[Finding]:
             yield Finding("twice", f"it was written more than once: {[earlier, *later]}", name)
         elif seen.states and later != [GOOD]:
             yield Finding("missed", f"it has not got the value: {[earlier, *later]}", name)
-    counts = {outcome: count for outcome, count in seen.counts.items() if count}
-    if seen.states and (seen.states, counts) != (["done"], {"succeeded": len(seen.desired)}):
-        yield Finding("status", f"the good rollout of {len(seen.desired)} is {seen.states[-1]}: {counts}")
+    counts, size = Counter(seen.counts), len(seen.desired)
+    is_complete = counts.total() == counts["succeeded"] + counts["trying"] + counts["pending"] == size
+    if seen.states and not (seen.states == ["done"] and is_complete and counts["pending"] >= seen.offline):
+        said = f"{seen.states[-1]} with {dict(+counts)}"
+        yield Finding("status", f"the good rollout of {size} devices, {seen.offline} offline, is {said}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -49,12 +50,13 @@ class _Steps:
         self._client = stage.client
 
     async def bad(self) -> None:
-        """Its worker is killed after the first write."""
+        """Its worker is killed during the canary."""
         seen = self._seen.bad
         fleet = await self._fleet("bad", self._options.bad, seen)
         async with fleet.running():
             await self._start("bad", BAD, "--deadline", f"{DEADLINE_S}s")
             await until(fleet.written.__len__, 1, "devices with the bad value")
+            await asyncio.sleep(DEADLINE_S / 3)
             await restart(await self._stage.holder())
             await self._rest("bad", seen)
             await fleet.settle()
@@ -74,7 +76,7 @@ class _Steps:
             seen.by_hand[name] = value
 
     async def good(self) -> None:
-        """The kills are spread over its writes. The devices that are offline return after the last."""
+        """The kills are spread over its writes. The devices that are offline return when it has ended."""
         seen, size, kills = self._seen.good, self._options.good, self._options.kills
         fleet = await self._fleet("good", size, seen)
         async with fleet.running():
@@ -87,10 +89,9 @@ class _Steps:
                     await restart(victim)
                     self._seen.counts[f"{victim.role}_kills"] += 1
             await until(fleet.written.__len__, size, "devices written")
-            self._say("all are written; those that were offline return")
-            fleet.bring_back()
-            await fleet.settle()
+            self._say("all are written")
             await self._rest("good", seen)
+            fleet.bring_back()
             await fleet.settle()
 
     async def _fleet(self, name: str, size: int, seen: Seen) -> Fleet:
@@ -110,11 +111,12 @@ class _Steps:
         since = time.monotonic()
         while True:
             status = await patiently(partial(self._client.rollouts.get, name))
-            assert status is not None
             if status.counts != seen.counts:
                 seen.counts, since = dict(status.counts), time.monotonic()
             if status.state not in UNDER_WAY or time.monotonic() > since + STALL_S_MAX:
                 seen.states.append(status.state)
-                self._say(f"the {name} rollout is {status.state}: {status.reason or seen.counts}")
+                self._say(
+                    f"the {name} rollout is {status.state}: {status.reason or dict(+Counter(seen.counts))}"
+                )
                 return
             await asyncio.sleep(0.5)

@@ -14,7 +14,8 @@ def valid():
     desired = {f"d{number}": [number] for number in range(4, 301)}
     desired |= {"own": [1, BAD, 1], "none": [None, BAD, None], "hand": [3, BAD, BAD]}
     bad = Seen(desired, {"other": [5]}, {"hand": BAD}, {"own": 1, "none": None}, ["aborted", "undone"])
-    good = Seen({"a": [1, GOOD], "b": [None, GOOD]}, states=["done"], counts={"succeeded": 2, "failed": 0})
+    counts = {"succeeded": 1, "pending": 1, "failed": 0}
+    good = Seen({"a": [1, GOOD], "b": [None, GOOD]}, states=["done"], counts=counts, offline=1)
     return Observed(bad, good, Counter(worker_kills=1, node_kills=1))
 
 
@@ -47,6 +48,14 @@ def test_each_rule_can_fail(rollout, part, name, value, rule):
     result = judge(seen)
 
     assert (result.verdict, [finding.rule for finding in result.findings]) == (Verdict.INVALID, [rule])
+
+
+def test_a_device_that_is_offline_must_not_count_as_a_success():
+    """It has not fetched the value."""
+    seen = valid()
+    seen.good.counts = {"succeeded": 2}
+
+    assert [finding.rule for finding in judge(seen).findings] == ["status"]
 
 
 def test_a_run_that_proves_nothing_does_not_pass():
