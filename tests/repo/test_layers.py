@@ -120,7 +120,7 @@ STOPS_AT = {
     "fsspec": ("holdfast_cli.backup.store",),
     "rdb": ("holdfast_cli.files.redis.snapshots",),
     "h2": ("holdfast._shared.network.python_channel",),
-    "paho": ("holdfast_worker.mqtt.connection", "holdfast_chaos.*"),
+    "paho": ("holdfast_worker.mqtt.connection", "holdfast_cli.devices.firmware"),
     "ngh2": ("holdfast_node.network.http2",),
     "tornado": ("holdfast_node.network.*", "holdfast_worker.monitoring"),
     "cryptography": (
