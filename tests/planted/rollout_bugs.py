@@ -17,7 +17,7 @@ _JOB = "holdfast_worker.rollout.job"
 _CHANGE, _FLEET = "holdfast_node.devices.rollouts.change", "holdfast_node.devices.rollouts.fleet"
 _DESIGN = "docs/design/rollouts.md"
 
-ROLLOUT_BUGS = (
+ROLLOUT_RUN_BUGS = (
     Bug(
         "canary-starts-again",
         "A worker that takes a rollout over forgets how many devices have the change.",
@@ -75,7 +75,7 @@ def broken_rules(name: str) -> set[str]:
 def main() -> bool:
     """Returns whether a bug was missed."""
     missed = False
-    for name in sys.argv[1:] or [bug.name for bug in ROLLOUT_BUGS]:
+    for name in sys.argv[1:] or [bug.name for bug in ROLLOUT_RUN_BUGS]:
         rules = broken_rules(name)
         print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201
         missed |= not rules
