@@ -66,6 +66,10 @@ class Firmware:
                 await self._serve(client)
             await asyncio.sleep(random.uniform(*RECONNECT_S))
 
+    def fetch(self) -> None:
+        """Asks for its shadow, as after a reboot."""
+        self._ask("get", {})
+
     def report(self, fields: dict[str, Any]) -> None:
         """Sends them, with those of a report that is not accepted yet. Nothing happens while it is away."""
         earlier = self._open["update"].body["state"]["reported"] if "update" in self._open else {}
@@ -88,7 +92,7 @@ class Firmware:
             lost.set()
 
         client.on_connect, client.on_message, client.on_socket_close = self._connected, self._received, forget
-        client.on_subscribe = lambda *_: self._ask("get", {})
+        client.on_subscribe = lambda *_: self.fetch()
         self._client, self._open, self._version = client, {}, 0
         self.problem = "the broker does not answer"
         loop.add_reader(link.fileno(), read)

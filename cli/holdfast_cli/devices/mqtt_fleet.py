@@ -38,7 +38,9 @@ class MqttFleet(Fleet):
         """While the fleet runs, the firmware fetches by itself."""
         if self.phase != "running":
             await self._visit(device)
-        elif readings and not self._hangs(device):
+        elif self._hangs(device):  # an undo brings it no delta, because it still reports the earlier value
+            self._firmware[device.name].fetch()
+        elif readings:
             self._firmware[device.name].report(readings)
             self.counts["syncs"] += 1
 
