@@ -8,6 +8,7 @@ from typing import Any
 import click
 from holdfast.errors import HoldfastError
 
+from holdfast_cli.data.options import note_pattern
 from holdfast_cli.devices import assignments
 from holdfast_cli.parameters import LABEL, SECONDS
 
@@ -49,6 +50,7 @@ def selection_options(function: Any) -> Any:
         *arguments: Any, prefix: str, labels: tuple[tuple[str, str], ...], where: tuple[str, ...],
         differs: bool, silent_for: float | None, **others: Any,
     ) -> Any:  # fmt: skip
+        note_pattern(prefix)
         selection = {
             "prefix": prefix,
             "labels": assignments.labels_of(labels),

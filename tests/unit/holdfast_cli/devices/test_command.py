@@ -102,6 +102,12 @@ def test_a_rollout_refuses_every_habit(console, word):
     assert (refused.exit_code, "--literal" in refused.stderr) == (2, True), refused.stderr
 
 
+def test_a_pattern_that_finds_nothing_is_explained(console):
+    """As a prefix and as a name."""
+    assert "not a pattern" in device(console, "list --prefix lamp-*").stderr
+    assert "no pattern" in device(console, "show lamp-*").stderr
+
+
 def test_a_field_with_a_dot_stays_reachable(console):
     """A new one gets a warning or needs --literal. One that exists needs nothing."""
     assert "warning" in device(console, "set lamp-1 fw.version=1").stderr
