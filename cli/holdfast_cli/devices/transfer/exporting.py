@@ -12,7 +12,7 @@ import json
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any, Final
@@ -49,7 +49,8 @@ def export(options: Options, namespace: str, file: Path | None, form: str, selec
             yield device
 
     write = {"holdfast": _write_array, "csv": _write_table}.get(form) or _lines_of(_FOREIGN[form])
-    with _opened(file) as output, LoadProgress(None, lambda: count, "exporting", "devices") as progress:
+    progress = LoadProgress(None, lambda: count, "exporting", "devices")
+    with _opened(file) as output, nullcontext() if output.isatty() else progress:
         ask_cluster(options, namespace, None, lambda client: write(selected(client, progress), output))
     note_age(ages_ms)
     if options.is_json and file is not None:

@@ -51,7 +51,10 @@ def loads(text: str) -> Any:
 
 def pointer(path: Iterable[object]) -> str:
     """The JSON Pointer of a path."""
-    return "".join("/" + str(name).replace("~", "~0").replace("/", "~1") for name in path)
+    text = ""
+    for name in path:  # faster than `join`; an import or export asks for each field
+        text += "/" + str(name).replace("~", "~0").replace("/", "~1")
+    return text
 
 
 def path_of(text: str) -> Path:
