@@ -74,7 +74,7 @@ def test_a_device_that_exists_is_replaced_only_when_asked(console):
         (lines({"device": "b", "reported": {"t": float("nan")}}), "reported/t: must be a finite number"),
         (lines({"device": "b", "reported": {"t": "\ud800"}}), "half a character"),
         (lines({"device": "b", "labels": {"a": 1}}), "labels/a"),
-        (lines({"device": "b" * 600, "desired": {}}), "600 bytes"),
+        (lines({"device": "b" * 6000, "desired": {}}), "6000 bytes"),
         (lines({"device": 17, "desired": {}}), "a name that is text"),
         (lines({"device": "b", "desired": {}, "version": 2**31}), "version must be"),
     ],
