@@ -130,10 +130,10 @@ def identify(certificate: Certificate, members: Mapping[int, str], revoked: Coll
         return Holder(problem=certificate.why_no_user, is_shut_out=True)
     if certificate.device_uris:
         return _as_device(certificate.device_uris)
-    return _by_common_name(certificate.common_name)
+    return _as_named(certificate.common_name)
 
 
-def _by_common_name(name: str) -> Holder:
+def _as_named(name: str) -> Holder:
     if USER_NAME.fullmatch(name):
         return Holder(name)
     found = f"the common name {name[:80]!r}" if name else "no common name"

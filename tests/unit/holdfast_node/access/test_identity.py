@@ -126,7 +126,7 @@ def test_a_certificate_ends_with_its_key_and_with_its_ca(company, monkeypatch):
         ("admin", ["holdfast:device:lamps:a", "holdfast:device:lamps:b"], ANONYMOUS, ""),
     ],
 )
-def test_a_device_is_named_by_a_uri_or_by_a_common_name_that_is_no_users(company, name, uris, user, device):
+def test_a_device_is_named_by_a_uri_or_by_a_subject_that_is_no_users(company, name, uris, user, device):
     """With such a URI the common name does not count, also if the URI is wrong."""
     holder = company.holder(name, usages=[CLIENT], hosts=[*map(UniformResourceIdentifier, uris)])
 
