@@ -11,6 +11,7 @@ import asyncio
 import json
 import random
 import re
+import resource
 import secrets
 import socket
 import time
@@ -26,6 +27,13 @@ REPEAT_S: Final = 4.0
 RECONNECT_S: Final = (0.5, 3.0)
 TOPICS: Final = ("update/delta", "get/accepted", "get/rejected", "update/accepted", "update/rejected")
 NOT_FOUND: Final = 404
+
+
+def allow_many_connections() -> None:
+    """Lifts the usual limit of 1024 open files, for this process and its later children."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # macOS refuses "unlimited"
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 class _Request(NamedTuple):

@@ -9,9 +9,8 @@ from typing import Any, Final
 from holdfast.devices import Changes, Devices
 
 from holdfast_cli.commands import CommandError
-from holdfast_cli.devices.firmware import Firmware
+from holdfast_cli.devices.firmware import Firmware, allow_many_connections
 from holdfast_cli.devices.fleet import Fleet, Plan, Simulated
-from holdfast_cli.server.mosquitto import allow_many_connections
 
 ANSWER_S_MAX: Final = 30.0
 

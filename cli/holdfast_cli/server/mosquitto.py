@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import resource
 import shutil
 import socket
 import subprocess
@@ -12,6 +11,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
+
+from holdfast_cli.devices.firmware import allow_many_connections
 
 HOST: Final = "127.0.0.1"
 START_S: Final = 30.0
@@ -28,13 +29,6 @@ persistence_location {folder}/
 """Lets everybody use every topic. Sessions outlast `stop`, but not `stop(kill=True)`."""
 _BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
 """Makes the kernel end the broker when the thread that has started it ends, even by a kill."""
-
-
-def allow_many_connections() -> None:
-    """Lifts the usual limit of 1024 open files, for this process and its later children."""
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # macOS refuses "unlimited"
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 class Mosquitto:
@@ -66,7 +60,8 @@ class Mosquitto:
             with socket.socket() as probe:
                 if not probe.connect_ex((HOST, self.port)):
                     return
-            time.sleep(0.01)
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(0.01)
         self.stop(kill=True)
         raise RuntimeError(f"Mosquitto has not started: {self.log.read_text()[-1000:]}")
 
