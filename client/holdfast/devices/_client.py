@@ -59,8 +59,8 @@ class _Client(Protocol):
 class DeviceWatch:
     """An async iterator over `Changes`. Close it, as `async with` does. A cancelled wait loses nothing."""
 
-    def __init__(self, responses: Responses) -> None:
-        self._responses = responses
+    def __init__(self, responses: AsyncGenerator[pb.DevicesWatchResponse], check: Callable[[], None]) -> None:
+        self._responses = Responses(responses, check)
 
     def __aiter__(self) -> Self:
         return self
@@ -181,7 +181,7 @@ class Devices:
         request = pb.DevicesWatchRequest(
             device=text(device, "device"), since=_point(since), section=text(section, "section")
         )
-        return DeviceWatch(self._responses(self._service.watch(self._completed(request))))
+        return DeviceWatch(self._service.watch(self._completed(request)), self._check_usable)
 
     def watch_fleet(self, prefix: str = "", since: str | None = None) -> FleetWatch:
         """Which fields of which devices change, from now or since its earlier `point`. It outlasts outages.
@@ -190,7 +190,7 @@ class Devices:
         no longer kept.
         """
         request = pb.DevicesWatchFleetRequest(prefix=text(prefix, "prefix"), point=nodes_part(_point(since)))
-        responses = self._responses(self._service.watch_fleet(self._completed(request)))
+        responses = Responses(self._service.watch_fleet(self._completed(request)), self._check_usable)
         return FleetWatch(responses, since or "", self._client._timeout(None))
 
     async def list(
@@ -282,8 +282,9 @@ class Devices:
         """Sets the JSON Schema that `desired` must satisfy after each later update. None removes it."""
         await self._call("SetSchema", pb.DevicesSetSchemaRequest(schema=_json(schema, "schema")), timeout_s)
 
-    def _responses(self, responses: AsyncGenerator[Any]) -> Responses:
-        return Responses(responses, lambda: self._client._home.check())  # noqa: PLW0108 - keeps the client alive
+    def _check_usable(self) -> None:
+        """A watch holds this method, which keeps the client alive."""
+        self._client._home.check()
 
     async def _pages(self, method: str, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
         while True:
