@@ -10,14 +10,14 @@ from pathlib import Path
 
 from tests.planted.planting import Bug, Edit, plant
 
-SECTION, METHODS = "holdfast._shared.documents.section", "holdfast._shared.documents.methods"
+SECTION, STORE = "holdfast._shared.documents.section", "holdfast._shared.documents.store"
 EDITS = {
     "no-deletions": Edit(SECTION, "patches.put(patch, gone, None)", "pass"),
     "one-too-many": Edit(SECTION, "(self._revisions, revision)", "(self._revisions, revision - 1)"),
     "last-change-only": Edit(SECTION, "first, self._tree", "len(self._revisions) - 1, self._tree"),
     "short-trail": Edit(SECTION, "UNCONFIRMED_MAX: Final = 1000", "UNCONFIRMED_MAX: Final = 2"),
     "blind-write": Edit(
-        METHODS,
+        STORE,
         "swap.revision, swap.ends_with_revision = document.key_revision,",
         "swap.revision, swap.ends_with_revision = (await store.read(document.device.encode()))[1],",
     ),

@@ -1,4 +1,4 @@
-"""The keys of a namespace as one call of Devices sees them: `holdfast._shared.documents.methods.Store`."""
+"""The keys of a namespace as one call of Devices sees them: `holdfast._shared.documents.store.Store`."""
 
 from __future__ import annotations
 

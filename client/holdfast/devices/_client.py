@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
 
 from holdfast._process.home_loop import HomeLoop
-from holdfast._shared.documents import methods, patches
+from holdfast._shared.documents import listing, methods, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
@@ -224,7 +224,7 @@ class Devices:
         request: Any = pb.DevicesFindRequest(selection=chosen)
         if not chosen.where:  # older nodes have only List
             request = pb.DevicesListRequest(**{field.name: value for field, value in chosen.ListFields()})
-        request.limit, request.with_fields, tally = methods.PAGE_MAX, flag(stamps, "stamps"), Tally()
+        request.limit, request.with_fields, tally = listing.PAGE_MAX, flag(stamps, "stamps"), Tally()
         async for page in self._pages("Find" if chosen.where else "List", request, timeout_s):
             tally.add_doubts(getattr(page, "doubts", ()))
             for document in page.documents:

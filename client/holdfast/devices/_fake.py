@@ -20,7 +20,7 @@ _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", 
 
 
 class FakeDevices:
-    """`_client.Service` and `methods.Store` over a `FakeBackend`."""
+    """`_client.Service` and `store.Store` over a `FakeBackend`."""
 
     has_queues, searches_at_shards = True, False
     elapsed_ms = age_ms = 0

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any, Final
 
-from holdfast._shared.documents import marks, methods, patches
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.methods import Store
+from holdfast._shared.documents.store import Store, edited
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import Action, Outcome
 from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
@@ -138,7 +138,7 @@ class Fleet:
                 return False
 
         try:
-            document = await methods.edited(self._store, device, edit)
+            document = await edited(self._store, device, edit)
         except HoldfastError as problem:
             if problem.reason is not Reason.WRONG_TYPE:
                 raise

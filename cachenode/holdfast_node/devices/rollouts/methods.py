@@ -9,7 +9,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.methods import Store
+from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
 from holdfast.errors import InvalidError, Reason, error

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from google.protobuf import json_format
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.methods import Store
+from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import ENDS, KIND, Goal

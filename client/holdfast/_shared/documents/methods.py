@@ -1,78 +1,31 @@
-"""The methods of holdfast.v1.Devices. Rights, overload and waiting for changes are the caller's job.
-
-Invariant: a change is one compare-and-set of one key, on the revision that it was computed from. After a
-conflict it is computed again.
-"""
+"""The methods of holdfast.v1.Devices. Rights, overload and waiting for changes are the caller's job."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import marks, patches, schema
+from holdfast._shared.documents import listing, marks, patches, schema
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
-from holdfast._shared.documents.home import Home
-from holdfast._shared.documents.search import Search, Tally
+from holdfast._shared.documents.store import SCHEMA_KEY, Store, read_document, unless_changed, write_document
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.revised import ending_with
-from holdfast.errors import DeadlineError, HoldfastError, Reason, RefusedError, error
-from holdfast.keys import KEY_BYTES_MAX
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
-from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch
+from holdfast.v1.device_record_pb2 import DeviceRecord
 
-SCHEMA_KEY: Final = b"\xffschema"
-"""Not UTF-8, so no device has this name."""
 _BYTES_MAX: Final = {
     "device": DEVICE_BYTES_MAX,
     "prefix": DEVICE_BYTES_MAX,
     "since": 64,
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
-PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
-PAGE_SCANS, PAGE_MS = 20, 250
-SCAN_KEYS, SEARCH_KEYS = 100, 500
-"""That one scan returns, and that it examines at a shard. Other work runs between two scans."""
 _NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 _FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
-
-
-class Store(Protocol):
-    """The keys of the namespace, for one call. Methods raise HoldfastError, at the latest at its deadline."""
-
-    now_ms: int
-    """The cluster's time at the last answer."""
-    home: Home
-    age_ms: int
-    """How old the reads since the last write may be. 0: they are from the namespace's primary."""
-
-    @property
-    def has_queues(self) -> bool:
-        """Whether the cluster has the feature level of change queues."""
-
-    @property
-    def searches_at_shards(self) -> bool:
-        """Whether all nodes know `Scan.device_search`."""
-
-    @property
-    def elapsed_ms(self) -> int:
-        """The time from the start of the call to the last answer."""
-
-    async def read(self, key: bytes) -> tuple[bytes, int]:
-        """The value and revision of a key, linearizable. Revision 0: it does not exist."""
-
-    async def ask(self, operation: cache.Operation) -> cache.Result:
-        """Executes a write or a linearizable scan."""
-
-    async def schema(self) -> str:
-        """The text at SCHEMA_KEY."""
-
-    def place_of(self, key: bytes) -> bytes:
-        """The `Scan.from` that begins with the key."""
 
 
 @lru_cache
@@ -94,43 +47,19 @@ def check_request(request: Any) -> None:
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 
 
-async def _read(store: Store, device: str) -> Document:
-    value, revision = await store.read(device.encode())
-    return Document(device, value, revision, store.now_ms, store.home)
-
-
-async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:
-    """Reads a document, and stores it if `edit` says so. That is called again after a conflict."""
-    while True:
-        document = await _read(store, device)
-        if not await edit(document) or await _store(store, document):
-            return document
-
-
 async def _fetch(store: Store, device: str) -> Document:
     """Reads a document for the device itself. Its rollouts learn that before the device gets their values."""
     while True:
-        document = await _read(store, device)
+        document = await read_document(store, device)
         if not document.record.marks or store.age_ms or not marks.note_fetch(document):
             return document
         try:
-            if await _store(store, document):
+            if await write_document(store, document):
                 return document
         except HoldfastError as problem:
             if problem.reason not in _FULL:
                 raise
             return document
-
-
-async def _unless_changed(store: Store, document: Document, operation: cache.Operation) -> int:
-    """The revision of a conditional write; 0 if another write came first."""
-    operation.key = document.device.encode()
-    try:
-        return (await store.ask(operation)).revision
-    except HoldfastError as problem:
-        if problem.reason is Reason.CONDITION_FAILED:
-            return 0
-        raise
 
 
 def _check_revision(document: Document, names: list[str], expected: int | None) -> None:
@@ -215,7 +144,7 @@ async def _write(
         if since:
             document.confirm(since)
         try:
-            if stored := await _store(store, document):
+            if stored := await write_document(store, document):
                 return document, document.key_revision if has_changed else before, stored, None
         except HoldfastError as problem:
             if must_write or problem.reason not in _FULL:
@@ -228,17 +157,6 @@ def _hear(document: Document, request: Any) -> bool:
     if document.record.marks:
         return document.hear() | marks.note_contact(document, is_sync=type(request) is pb.DevicesSyncRequest)
     return document.hear()
-
-
-async def _store(store: Store, document: Document) -> bytes:
-    """Writes the document. Returns the value that was sent; empty if another write came first."""
-    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
-    swap.value = value = document.encoded()
-    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
-    if written := await _unless_changed(store, document, operation):
-        document.key_revision = written
-        return value
-    return b""
 
 
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
@@ -299,7 +217,7 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
         schema.check(rules, imported.values["desired"])
     content = f"{imported.values} {request.document.version} {request.overwrite}"
     while True:
-        document = await _read(store, request.device)
+        document = await read_document(store, request.device)
         receipt = document.receipt(request.request_id, content)
         receipt.created = not document.key_revision
         if request.request_id and (earlier := document.earlier(receipt, 0)) is not None:
@@ -313,7 +231,7 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
         imported.apply(document)
         if request.request_id:
             document.record.receipts.append(receipt)
-        if request.dry_run or await _store(store, document):
+        if request.dry_run or await write_document(store, document):
             break
     result = results.RESULT_CREATED if receipt.created else results.RESULT_REPLACED
     return results(result=result, version=document.version)
@@ -324,13 +242,13 @@ async def missed(
 ) -> pb.DevicesWatchResponse:
     """One response of a watch. for_device: the caller may be the device, or its gateway."""
     section = request.section or "desired"
-    document = await (_fetch if for_device and section == "desired" else _read)(store, request.device)
+    document = await (_fetch if for_device and section == "desired" else read_document)(store, request.device)
     changes = document.changes(section, request.since)
     return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
 
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
-    document = await (_fetch if request.fetch else _read)(store, request.device)
+    document = await (_fetch if request.fetch else read_document)(store, request.device)
     return pb.DevicesGetResponse(
         document=document.message(with_fields=True) if document.key_revision else None
     )
@@ -339,7 +257,7 @@ async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetRespo
 async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDeleteResponse:
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
-    while (document := await _read(store, request.device)).key_revision:
+    while (document := await read_document(store, request.device)).key_revision:
         if request.created_ms not in (0, document.record.created_ms):
             break
         _check_revision(document, ["desired"], _condition(request))
@@ -347,79 +265,9 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
         removal = cache.Delete(
             if_revision=document.key_revision, removes=store.has_queues
         )  # its row goes too
-        if await _unless_changed(store, document, cache.Operation(delete=removal)):
+        if await unless_changed(store, document, cache.Operation(delete=removal)):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     return pb.DevicesDeleteResponse()
-
-
-async def _scan(
-    store: Store, asked: DeviceSearch, search: Search, start: bytes, tally: Tally
-) -> tuple[list[cache.KeyValue], bytes]:
-    """Examines the next documents. Returns the matches, and where to go on; empty: at the end.
-
-    That is a place in the namespace, not in a shard. So no split, merge or retry lets a key count twice.
-    """
-    if len(start) > 2 * KEY_BYTES_MAX:
-        raise invalid("page", "must be `next` of the page before")
-    scan: Any = {"range": {"prefix": asked.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
-    if is_at_shard := store.searches_at_shards:
-        scan["device_search"] = asked.SerializeToString()
-        scan["limit"] = SCAN_KEYS if asked.limit and search.selection.is_open else SEARCH_KEYS
-    page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
-    items = page.items[:]
-    if is_at_shard:
-        tally.add(pb.DevicesCountResponse.FromString(page.device_tally))
-        return items, page.next
-    found = search.run([(item.key, item.value) for item in items], store.now_ms, asked.limit)
-    tally.add(found.tally)
-    rest = items[found.examined :]
-    return [items[at] for at in found.matches], store.place_of(rest[0].key) if rest else page.next
-
-
-async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindResponse:
-    if request.limit > PAGE_MAX:
-        raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
-    search, tally = Search(asked := DeviceSearch(selection=request.selection)), Tally()
-    response, size, limit = pb.DevicesFindResponse(next=request.page), 0, request.limit or PAGE_DEFAULT
-    for _ in range(PAGE_SCANS):
-        asked.limit = min(SCAN_KEYS, limit - len(response.documents))
-        items, response.next = await _scan(store, asked, search, response.next, tally)
-        for item in items:
-            with suppress(RefusedError):  # it is damaged
-                document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
-                response.documents.append(message := document.message(with_fields=request.with_fields))
-                size += (message if request.with_fields else document.record).ByteSize()
-        is_full = len(response.documents) >= limit or size >= PAGE_BYTES
-        if is_full or not response.next or store.elapsed_ms >= PAGE_MS:
-            break
-    response.doubts.extend(tally.message().doubts)
-    return response
-
-
-async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesListResponse:
-    selection = pb.DeviceSelection(
-        prefix=request.prefix, labels=request.labels, differs=request.differs, silent_ms=request.silent_ms
-    )
-    paging: Any = {"limit": request.limit, "page": request.page, "with_fields": request.with_fields}
-    found = await find(store, pb.DevicesFindRequest(selection=selection, **paging))
-    return pb.DevicesListResponse(documents=found.documents, next=found.next)
-
-
-async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
-    search, tally = Search(asked := DeviceSearch(selection=request.selection, by=request.by)), Tally()
-    start = request.page
-    while True:
-        try:
-            _, start = await _scan(store, asked, search, start, tally)
-        except DeadlineError:
-            if request.paged or start == request.page:
-                raise
-            message = f"the deadline passed after {tally.total} devices: give it more time, or set `paged`"
-            raise error(Reason.DEADLINE, message) from None
-        if not start or (request.paged and store.elapsed_ms >= PAGE_MS):
-            response = tally.message()
-            response.next = start
-            return response
 
 
 async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaResponse:
@@ -438,9 +286,9 @@ async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.De
 UNARY: Final[dict[str, Callable[[Store, Any], Awaitable[Any]]]] = {
     "Update": update,
     "Get": get,
-    "List": list_page,
-    "Find": find,
-    "Count": count,
+    "List": listing.list_page,
+    "Find": listing.find,
+    "Count": listing.count,
     "Sync": sync,
     "Delete": delete,
     "Import": import_document,

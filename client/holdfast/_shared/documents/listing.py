@@ -1,0 +1,91 @@
+"""The methods List, Find and Count: loops of scans. search.py examines the page of one scan."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.search import Search, Tally
+from holdfast._shared.documents.store import Store
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.errors import DeadlineError, Reason, RefusedError, error
+from holdfast.keys import KEY_BYTES_MAX
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceSearch
+
+PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
+PAGE_SCANS, PAGE_MS = 20, 250
+SCAN_KEYS, SEARCH_KEYS = 100, 500
+"""That one scan returns, and that it examines at a shard. Other work runs between two scans."""
+
+
+async def _scan(
+    store: Store, asked: DeviceSearch, search: Search, start: bytes, tally: Tally
+) -> tuple[list[cache.KeyValue], bytes]:
+    """Examines the next documents. Returns the matches, and where to go on; empty: at the end.
+
+    That is a place in the namespace, not in a shard. So no split, merge or retry lets a key count twice.
+    """
+    if len(start) > 2 * KEY_BYTES_MAX:
+        raise invalid("page", "must be `next` of the page before")
+    scan: Any = {"range": {"prefix": asked.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
+    if is_at_shard := store.searches_at_shards:
+        scan["device_search"] = asked.SerializeToString()
+        scan["limit"] = SCAN_KEYS if asked.limit and search.selection.is_open else SEARCH_KEYS
+    page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+    items = page.items[:]
+    if is_at_shard:
+        tally.add(pb.DevicesCountResponse.FromString(page.device_tally))
+        return items, page.next
+    found = search.run([(item.key, item.value) for item in items], store.now_ms, asked.limit)
+    tally.add(found.tally)
+    rest = items[found.examined :]
+    return [items[at] for at in found.matches], store.place_of(rest[0].key) if rest else page.next
+
+
+async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindResponse:
+    if request.limit > PAGE_MAX:
+        raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
+    search, tally = Search(asked := DeviceSearch(selection=request.selection)), Tally()
+    response, size, limit = pb.DevicesFindResponse(next=request.page), 0, request.limit or PAGE_DEFAULT
+    for _ in range(PAGE_SCANS):
+        asked.limit = min(SCAN_KEYS, limit - len(response.documents))
+        items, response.next = await _scan(store, asked, search, response.next, tally)
+        for item in items:
+            with suppress(RefusedError):  # it is damaged
+                document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
+                response.documents.append(message := document.message(with_fields=request.with_fields))
+                size += (message if request.with_fields else document.record).ByteSize()
+        is_full = len(response.documents) >= limit or size >= PAGE_BYTES
+        if is_full or not response.next or store.elapsed_ms >= PAGE_MS:
+            break
+    response.doubts.extend(tally.message().doubts)
+    return response
+
+
+async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesListResponse:
+    selection = pb.DeviceSelection(
+        prefix=request.prefix, labels=request.labels, differs=request.differs, silent_ms=request.silent_ms
+    )
+    paging: Any = {"limit": request.limit, "page": request.page, "with_fields": request.with_fields}
+    found = await find(store, pb.DevicesFindRequest(selection=selection, **paging))
+    return pb.DevicesListResponse(documents=found.documents, next=found.next)
+
+
+async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
+    search, tally = Search(asked := DeviceSearch(selection=request.selection, by=request.by)), Tally()
+    start = request.page
+    while True:
+        try:
+            _, start = await _scan(store, asked, search, start, tally)
+        except DeadlineError:
+            if request.paged or start == request.page:
+                raise
+            message = f"the deadline passed after {tally.total} devices: give it more time, or set `paged`"
+            raise error(Reason.DEADLINE, message) from None
+        if not start or (request.paged and store.elapsed_ms >= PAGE_MS):
+            response = tally.message()
+            response.next = start
+            return response

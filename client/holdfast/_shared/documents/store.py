@@ -1,0 +1,87 @@
+"""Reads and writes documents as the keys of a namespace.
+
+Invariant: a change is one compare-and-set of one key, on the revision that it was computed from. After a
+conflict it is computed again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol
+
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.home import Home
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import cache_pb2 as cache
+
+SCHEMA_KEY: Final = b"\xffschema"
+"""Not UTF-8, so no device has this name."""
+
+
+class Store(Protocol):
+    """The keys of the namespace, for one call. Methods raise HoldfastError, at the latest at its deadline."""
+
+    now_ms: int
+    """The cluster's time at the last answer."""
+    home: Home
+    age_ms: int
+    """How old the reads since the last write may be. 0: they are from the namespace's primary."""
+
+    @property
+    def has_queues(self) -> bool:
+        """Whether the cluster has the feature level of change queues."""
+
+    @property
+    def searches_at_shards(self) -> bool:
+        """Whether all nodes know `Scan.device_search`."""
+
+    @property
+    def elapsed_ms(self) -> int:
+        """The time from the start of the call to the last answer."""
+
+    async def read(self, key: bytes) -> tuple[bytes, int]:
+        """The value and revision of a key, linearizable. Revision 0: it does not exist."""
+
+    async def ask(self, operation: cache.Operation) -> cache.Result:
+        """Executes a write or a linearizable scan."""
+
+    async def schema(self) -> str:
+        """The text at SCHEMA_KEY."""
+
+    def place_of(self, key: bytes) -> bytes:
+        """The `Scan.from` that begins with the key."""
+
+
+async def read_document(store: Store, device: str) -> Document:
+    value, revision = await store.read(device.encode())
+    return Document(device, value, revision, store.now_ms, store.home)
+
+
+async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:
+    """Reads a document, and stores it if `edit` says so. That is called again after a conflict."""
+    while True:
+        document = await read_document(store, device)
+        if not await edit(document) or await write_document(store, document):
+            return document
+
+
+async def write_document(store: Store, document: Document) -> bytes:
+    """Writes the document. Returns the value that was sent; empty if another write came first."""
+    swap = (operation := cache.Operation()).compare_and_set  # faster than arguments
+    swap.value = value = document.encoded()
+    swap.revision, swap.ends_with_revision = document.key_revision, document.version > 0
+    if written := await unless_changed(store, document, operation):
+        document.key_revision = written
+        return value
+    return b""
+
+
+async def unless_changed(store: Store, document: Document, operation: cache.Operation) -> int:
+    """The revision of a conditional write; 0 if another write came first."""
+    operation.key = document.device.encode()
+    try:
+        return (await store.ask(operation)).revision
+    except HoldfastError as problem:
+        if problem.reason is Reason.CONDITION_FAILED:
+            return 0
+        raise
