@@ -11,12 +11,12 @@ What the marks mean for a rollout is in holdfast_node/devices/rollouts. See docs
 from __future__ import annotations
 
 import enum
+import json
 from collections.abc import Collection
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.patches import Path
+from holdfast._shared.documents.patches import Json, Path
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 Mark = DeviceRecord.Mark
@@ -25,12 +25,24 @@ MARKS_MAX, MARKS_BYTES_MAX = 16, 256 << 10
 EVERYTHING: Final[Path] = ()
 
 
+class Marked(Protocol):
+    """The part of a `Document` that this module uses."""
+
+    record: DeviceRecord
+    now_ms: int
+    must_be_stored: bool
+
+
 class Holder(enum.IntEnum):
-    """Who has last decided about a field. The numbers are stored."""
+    """Who has last decided about a field. The numbers are stored.
+
+    UNCONFIRMED: the rollout has taken its value back, but the device may still have it.
+    """
 
     ROLLOUT = 0
     HAND = 1
     LATER_ROLLOUT = 2
+    UNCONFIRMED = 3
 
 
 class Field(NamedTuple):
@@ -60,11 +72,15 @@ def store_fields(mark: Mark, fields: list[Field]) -> None:
     mark.fields = patches.dumps([[*each[:3], int(each.holder)] for each in fields]) if fields else ""
 
 
-def find(document: Document, rollout_id: int) -> Mark | None:
-    return next((mark for mark in document.record.marks if mark.id == rollout_id), None)
+def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:
+    return [each.path for each in fields_of(mark) if each.holder == holder]
 
 
-def add(document: Document, new: Mark) -> None:
+def find(document: Marked, rollout_id: int) -> Mark | None:
+    return next((mark for mark in document.record.marks[:] if mark.id == rollout_id), None)
+
+
+def add(document: Marked, new: Mark) -> None:
     """Makes it the latest mark, in place of an earlier one of its rollout. Old marks give way."""
     marks = document.record.marks
     if (earlier := find(document, new.id)) is not None:
@@ -72,37 +88,98 @@ def add(document: Document, new: Mark) -> None:
     while marks and (
         len(marks) >= MARKS_MAX or sum(each.ByteSize() for each in (*marks, new)) > MARKS_BYTES_MAX
     ):
-        marks.remove(min(marks, key=lambda each: (not each.withdrawn, each.standing)))
+        at = min(range(len(marks)), key=lambda at: (not marks[at].withdrawn, marks[at].standing))
+        for covered in marks[:at]:  # its values stay, so no earlier rollout holds these fields again
+            _lose(covered, paths_of(marks[at]))
+        del marks[at]
     marks.append(new)
 
 
-def take_over(document: Document, by_hand: Collection[Path]) -> None:
+def take_over(document: Marked, by_hand: Collection[Path]) -> None:
     """Records that these desired fields are set by hand, whether or not their values change."""
     for mark in document.record.marks:
-        before = fields_of(mark)
-        after = [
-            each._replace(predecessor=None, holder=Holder.HAND)
-            if any(overlap(each.path, path) for path in by_hand)
-            else each
-            for each in before
-        ]
-        if after != before:
-            store_fields(mark, after)
-            document.must_be_stored = True
+        document.must_be_stored |= _lose(mark, by_hand)
 
 
-def note_fetch(document: Document) -> bool:
+def _lose(mark: Mark, paths: Collection[Path]) -> bool:
+    """Returns whether the mark has changed."""
+    before = fields_of(mark)
+    after = [
+        each._replace(predecessor=None, holder=Holder.HAND)
+        if each.holder != Holder.UNCONFIRMED and any(overlap(each.path, path) for path in paths)
+        else each
+        for each in before
+    ]
+    store_fields(mark, after)
+    return after != before
+
+
+# ---- the device's contacts ----
+
+
+def _values(section: DeviceRecord.Section) -> Json:
+    return dict(patches.loads(section.json or "{}"))
+
+
+def delta(record: DeviceRecord) -> Json:
+    """As `patches.delta`, but a report from before a rollout proves nothing once that was taken back.
+
+    The device may have applied the rollout's value without reporting it, and must learn the earlier one.
+    """
+    reported = _values(record.reported)
+    for mark in record.marks[:]:
+        for path in paths_of(mark, Holder.UNCONFIRMED) if mark.withdrawn else ():
+            if type(above := patches.at(reported, path[:-1])) is dict:
+                above.pop(path[-1], None)
+    return patches.delta(_values(record.desired), reported)
+
+
+def unfetched(record: DeviceRecord) -> list[Mark]:
+    """Those of the rollouts that wait for the device to fetch its settings."""
+    marks = record.marks[:]
+    return [each for each in marks if not (each.withdrawn or each.unchanged or each.HasField("fetched_ms"))]
+
+
+def note_fetch(document: Marked) -> bool:
     """Records that the device gets its settings. Returns whether that requires a write."""
-    unfetched = document.unfetched_marks()
-    for mark in unfetched:
+    waiting = unfetched(document.record)
+    for mark in waiting:
         mark.fetched_ms = document.now_ms - document.record.created_ms
-    return bool(unfetched)
+    return bool(waiting)
 
 
-def note_contact(document: Document, *, is_sync: bool) -> bool:
-    """Records a sync or report. Returns whether that requires a write."""
-    must_write, age_ms = False, document.now_ms - document.record.created_ms
-    for mark in document.record.marks:
+def note_contact(document: Marked, *, is_sync: bool, reported: str = "") -> bool:
+    """Records a sync, or a report that has been applied. Returns whether that requires a write.
+
+    reported: the patch of that report.
+    """
+    record, must_write = document.record, False
+    age_ms = document.now_ms - record.created_ms
+    for mark in () if is_sync else unfetched(record):
+        if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
+            mark.fetched_ms = age_ms
+    for mark in record.marks[:]:
         if mark.HasField("fetched_ms") and (not mark.answered or age_ms < mark.fetched_ms + mark.listen_ms):
             mark.answered = must_write = True
+        elif mark.withdrawn and mark.fields:
+            must_write |= _confirm(mark, None if is_sync else json.loads(reported or "{}"))
     return (is_sync and note_fetch(document)) or must_write
+
+
+def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
+    """Whether the device reports all fields of the rollout as desired. Deletions alone prove nothing."""
+    desired, reported = _values(record.desired), _values(record.reported)
+    pairs = [(patches.at(desired, path), patches.at(reported, path)) for path in paths_of(mark)]
+    return any(wanted is not None for wanted, _ in pairs) and all(patches.agrees(*pair) for pair in pairs)
+
+
+def _confirm(mark: Mark, report: Json | None) -> bool:
+    """Drops the unconfirmed fields that a report names; None: all. Returns whether there were any."""
+    named, before = [EVERYTHING] if report is None else patches.fields(report), fields_of(mark)
+    after = [
+        each
+        for each in before
+        if each.holder != Holder.UNCONFIRMED or not any(overlap(each.path, path) for path in named)
+    ]
+    store_fields(mark, after)
+    return after != before
