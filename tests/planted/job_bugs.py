@@ -1,6 +1,6 @@
 """Bugs where the changes of a job land. The simulator has neither a mirror nor a real database.
 
-mirror_runs.py, write_behind_runs.py and rollout_runs.py in tests/property find them.
+property/mirror_runs.py and property/write_behind_runs.py find them.
 """
 
 from __future__ import annotations
@@ -79,59 +79,5 @@ WRITE_BEHIND_BUGS = (
                 "if connection.execute(self._advance, step).rowcount < 0:",
             ),
         ),
-    ),
-)
-
-_JOB, _CHANGE = "holdfast_worker.rollout.job", "holdfast_node.devices.rollouts.change"
-_ROLLOUTS = "docs/design/rollouts.md"
-
-ROLLOUT_BUGS = (
-    Bug(
-        "rollout-step-not-withdrawn",
-        "An abort or undo forgets the step that was under way, so its devices get no mark.",
-        _ROLLOUTS,
-        "A write of that step arrives after the undo.",
-        (Edit(_JOB, "await self._step(Action.WITHDRAW, state.batch)", "state.batch = []"),),
-    ),
-    Bug(
-        "rollout-mark-not-compared",
-        "A step writes a document that a later step has marked.",
-        _ROLLOUTS,
-        "A write of the step meets a conflict after the undo, and is computed again.",
-        (Edit("holdfast_node.devices.rollouts.fleet", "mark.step >= step", "mark.step == step"),),
-    ),
-    Bug(
-        "rollout-predecessor-lost",
-        "A field that was missing keeps the rollout's value after an undo.",
-        _ROLLOUTS,
-        "An undo, for a device that lacked the field.",
-        (
-            Edit(
-                _CHANGE,
-                "    _assign(values, path, field.predecessor)\n",
-                "    if field.predecessor is not None:\n        _assign(values, path, field.predecessor)\n",
-            ),
-        ),
-    ),
-    Bug(
-        "rollout-canary-forgets-step",
-        "A new worker neither finishes nor counts the step of its predecessor.",
-        _ROLLOUTS,
-        "A worker is killed during a step of the canary.",
-        (Edit(_JOB, "        elif state.batch:\n", "        elif state.batch and not is_running:\n"),),
-    ),
-    Bug(
-        "rollout-silence-succeeds",
-        "A device that has fetched the change and is then silent counts as a success.",
-        _ROLLOUTS,
-        "A setting that takes devices off the network.",
-        (Edit(_CHANGE, 'Outcome.FAILED, "it has been silent', 'Outcome.SUCCEEDED, "it has been silent'),),
-    ),
-    Bug(
-        "rollout-abort-leaves-offline",
-        "An abort leaves the change with the devices that have not fetched it.",
-        _ROLLOUTS,
-        "A device of the canary is offline until after the abort.",
-        (Edit(_JOB, 'self._end("aborted", _WITHDRAW)', 'self._end("aborted", {})'),),
     ),
 )

@@ -1,6 +1,8 @@
-"""Bugs of rollouts, which `python -m holdfast_chaos rollout` finds: `python -m tests.planted.rollout_bugs`.
+"""Bugs of rollouts. tests/property/test_rollouts.py finds each of them in memory.
 
-Names as arguments choose some of them.
+    python -m tests.planted.rollout_bugs [NAME ...]
+
+lets `python -m holdfast_chaos rollout` find them in real processes.
 """
 
 from __future__ import annotations
@@ -13,51 +15,86 @@ from pathlib import Path
 
 from tests.planted.planting import Bug, Edit
 
-_JOB = "holdfast_worker.rollout.job"
+_JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
 _CHANGE, _FLEET = "holdfast_node.devices.rollouts.change", "holdfast_node.devices.rollouts.fleet"
+_LAYERS, _MARKS = "holdfast_node.devices.rollouts.layers", "holdfast._shared.documents.marks"
 _DESIGN = "docs/design/rollouts.md"
 
-ROLLOUT_RUN_BUGS = (
+_IN_ANY_RUN = (
     Bug(
-        "canary-starts-again",
+        "rollout-canary-starts-again",
         "A worker that takes a rollout over forgets how many devices have the change.",
         _DESIGN,
         "A worker is killed during the canary.",
-        (Edit(_JOB, "self._count_at = 0.0", "self._count_at = self._state.given = 0"),),
+        (
+            Edit(_JOB, "self._count_at = 0.0", "self._count_at = self._state.given = 0"),
+            Edit(_STAGES, "max(state.given, tally.have_it)", "state.given"),
+        ),
     ),
     Bug(
-        "silence-succeeds",
+        "rollout-silence-succeeds",
         "A device that has not reported the value by its deadline counts as a success.",
         _DESIGN,
         "A setting makes devices hang.",
         (Edit(_CHANGE, "_failure(reported, wrong if mark.answered else [])", "Verdict(Outcome.SUCCEEDED)"),),
     ),
     Bug(
-        "undo-deletes",
+        "rollout-undo-deletes",
         "An undo deletes the field instead of restoring its predecessor.",
         _DESIGN,
         "A rollout over a field that devices have is undone.",
-        (Edit(_CHANGE, "_assign(values, path, field.predecessor)", "_assign(values, path, None)"),),
+        (Edit(_LAYERS, "_assign(values, path, field.predecessor)", "_assign(values, path, None)"),),
     ),
     Bug(
-        "hand-takes-nothing-over",
+        "rollout-hand-takes-nothing",
         "A field that is set by hand stays the rollout's.",
         _DESIGN,
         "A field is set by hand before an undo.",
-        (Edit("holdfast._shared.documents.marks", "if after != before:", "if after is before:"),),
+        (Edit(_MARKS, "_lose(document.record.marks[:], by_hand)", "False"),),
     ),
     Bug(
-        "step-given-twice",
+        "rollout-step-given-twice",
         "A step that is repeated sends its change again.",
         _DESIGN,
         "A worker or a node is killed during a step.",
         (
             Edit(_FLEET, "mark.step >= step", "mark.step > step"),
             Edit(_FLEET, "if has_it or not change.selects", "if not change.selects"),
-            Edit(_CHANGE, "draft.desired, replace=True)", "draft.desired, replace=True, again=given)"),
         ),
     ),
 )
+_BY_SCHEDULE = (
+    Bug(
+        "rollout-step-not-withdrawn",
+        "An abort or undo forgets the step that was under way, so its devices get no mark.",
+        _DESIGN,
+        "A write of that step arrives after the undo.",
+        (Edit(_JOB, "await self._step(Action.WITHDRAW, state.batch)", "state.batch = []"),),
+    ),
+    Bug(
+        "rollout-mark-not-compared",
+        "A step writes a document that a later step has marked.",
+        _DESIGN,
+        "A write of the step meets a conflict after the undo, and is computed again.",
+        (Edit(_FLEET, "mark.step >= step", "mark.step == step"),),
+    ),
+    Bug(
+        "rollout-abort-leaves-offline",
+        "An abort leaves the change with the devices that have not fetched it.",
+        _DESIGN,
+        "A device of the canary is offline until after the abort.",
+        (Edit(_JOB, 'self._end("aborted", _WITHDRAW)', 'self._end("aborted", {})'),),
+    ),
+    Bug(
+        "rollout-pending-answers",
+        "A device that has not fetched the change counts as an answer.",
+        _DESIGN,
+        "All devices of the canary are offline for longer than the deadline.",
+        (Edit(_STAGES, "plan.growth * tally.answered", "plan.growth * tally.have_it"),),
+    ),
+)
+"""The harness has neither late writes nor a silent canary, and it undoes each abort."""
+ROLLOUT_BUGS = (*_IN_ANY_RUN, *_BY_SCHEDULE)
 
 
 def broken_rules(name: str) -> set[str]:
@@ -75,7 +112,7 @@ def broken_rules(name: str) -> set[str]:
 def main() -> bool:
     """Returns whether a bug was missed."""
     missed = False
-    for name in sys.argv[1:] or [bug.name for bug in ROLLOUT_RUN_BUGS]:
+    for name in sys.argv[1:] or [bug.name for bug in _IN_ANY_RUN]:
         rules = broken_rules(name)
         print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201
         missed |= not rules

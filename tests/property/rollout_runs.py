@@ -20,6 +20,7 @@ from holdfast._fake_store import FakeStore
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
+from holdfast._shared.job_keys import LEASES, STATES
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
@@ -75,16 +76,19 @@ class World:
 
     Attributes:
         history: by device, each desired section that it has had.
+        writes: by device, how often that section was written.
         delay: gives the seconds until a write of a step arrives.
     """
 
     def __init__(self):
         self.keys, self.jobs = Keys(self._written), Keys()
-        self.history = defaultdict(list)
+        self.history, self.writes = defaultdict(list), Counter()
         self.delay = lambda: 0
 
     def _written(self, device, value):
-        desired = Document(device, value, 2**40, 0).values("desired")
+        document = Document(device, value, 2**40, 0)
+        desired = document.values("desired")
+        self.writes[device] += document.revision("desired") == document.key_revision
         if self.history[device][-1:] != [desired]:
             self.history[device].append(desired)
 
@@ -121,7 +125,7 @@ class World:
         return await getattr(Methods(keys, Records(self.jobs, "fleet"), prepare), method.lower())(request)
 
     async def start(self, name, desired, dry_run=False, **plan):
-        plan = {"soak_ms": 1000 * SOAK_S, "deadline_ms": 1000 * DEADLINE_S, **plan}
+        plan = {"soak_ms": 1000 * SOAK_S, "deadline_ms": 1000 * DEADLINE_S, "selection": {}, **plan}
         plan["desired"] = patches.dumps(desired)
         return (await self.call("Start", name, plan=plan, dry_run=dry_run)).rollout
 
@@ -137,7 +141,7 @@ class World:
 
     async def work(self, name, for_s=3600.0):
         """Runs a worker, and kills it after this time. What nodes do for it goes on. Returns the rollout."""
-        state_key = f"v1/state/fleet/{name}".encode()
+        state_key, lease_key = (f"{part}fleet/{name}".encode() for part in (STATES, LEASES))
 
         async def save(state):
             await self.jobs.ask(cache_pb2.Operation(key=state_key, put={"value": json.dumps(state).encode()}))
@@ -152,6 +156,7 @@ class World:
 
         job = msgspec.json.decode((await self.jobs.read(f"v1/jobs/fleet/{name}".encode()))[0], type=Job)
         state = json.loads((await self.jobs.read(state_key))[0] or "{}")
+        await self.jobs.ask(cache_pb2.Operation(key=lease_key, put={"value": b"{}"}))
         with suppress(TimeoutError):
             await asyncio.wait_for(Rollout(Run(job, None, None, state, save), call).work(), for_s)
         return await self.get(name)
@@ -171,11 +176,16 @@ class Trial:
         self.counts["late writes"] += is_late
         return self.random.uniform(1, 60) if is_late else 0.01
 
-    async def _begin(self, react):
+    async def _begin(self, react, asleep_s=0):
+        """asleep_s: until the devices that are online sync for the first time."""
         for number, name in enumerate(self.names):
             await self.world.update(name, desired={"level": number} if number % 7 else {"other": 1})
-        online = [name for name in self.names if name not in self.offline]
-        self.devices = [asyncio.create_task(self.world.live(name, react, 15)) for name in online]
+
+        async def live(name):
+            await asyncio.sleep(asleep_s)
+            await self.world.live(name, react, 15)
+
+        self.devices = [asyncio.create_task(live(name)) for name in self.names if name not in self.offline]
         self.before = self.world.desired()
 
     async def _until(self, *states):
@@ -193,16 +203,19 @@ class Trial:
         assert self.world.desired() == self.before, "a device lacks its earlier value after the undo"
 
     async def bad(self):
-        """Devices fall silent when they get the value."""
-        await self._begin(lambda settings: None if settings.get("level") == "bad" else settings)
+        """Devices are slow to fetch the value, and then fall silent. One gets it by hand before the undo."""
+        await self._begin(lambda it: None if it.get("level") == "bad" else it, asleep_s=3 * DEADLINE_S)
         await self.world.start("it", {"level": "bad"}, canary_percent=20, rate=12)
         found = await self._until("aborted", "done")
         await asyncio.sleep(200)
         assert len(self.world.ever(level="bad")) <= 8, "more devices than the canary had a bad value"
         assert found.state == "aborted", "a bad value was not aborted"
-        assert all(self.world.desired()[name] == self.before[name] for name in self.offline), (
+        assert all(self.world.desired()[name].get("level") != "bad" for name in self.offline), (
             "an offline device would get the value after the abort"
         )
+        by_hand = min(name for name, it in self.world.desired().items() if it.get("level") == "bad")
+        await self.world.update(by_hand, desired={"level": "bad"})
+        self.before[by_hand] = self.world.desired()[by_hand]
         await self._undo()
 
     async def good(self):
@@ -213,7 +226,8 @@ class Trial:
         assert found.state == "done", "a good value was aborted"
         assert found.counts["pending"] >= 4, "an offline device counts as a success"
         for name, had in self.world.history.items():
-            assert had[1:] == [self.before[name] | {"level": "good"}], "a device did not get the value once"
+            is_once = had[1:] == [self.before[name] | {"level": "good"}] and self.world.writes[name] == 2
+            assert is_once, "a device did not get the value once"
         await self._undo()
 
     async def interrupted(self):
@@ -233,7 +247,7 @@ class Trial:
 def run(seed):
     """Counts what has happened. Raises AssertionError."""
     counts = Counter()
-    for story in (Trial.interrupted, Trial.bad, Trial.good):
+    for story in (Trial.bad, Trial.good, Trial.interrupted):
         try:
             counted_time.run(story(trial := Trial(seed)))
         except AssertionError as problem:

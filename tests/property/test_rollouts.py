@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
+import random
 import subprocess
 import sys
 from collections import Counter
@@ -12,22 +13,27 @@ from pathlib import Path
 
 import pytest
 from holdfast import ConditionFailedError, InvalidError
-from holdfast._shared.documents import marks, methods
+from holdfast._shared.documents import marks, methods, patches
 from holdfast._shared.documents.document import Document
-from holdfast.v1 import cache_pb2, devices_pb2
+from holdfast._shared.documents.store import SCHEMA_KEY
+from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
+from holdfast_node.devices.rollouts.change import Change
 
 from tests import counted_time
-from tests.planted.job_bugs import ROLLOUT_BUGS
+from tests.planted.rollout_bugs import ROLLOUT_BUGS
 from tests.property import rollout_runs
 from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
 
 FINDINGS = {
+    "rollout-canary-starts-again": "more devices than the canary had a bad value",
+    "rollout-silence-succeeds": "more devices than the canary had a bad value",
+    "rollout-undo-deletes": "a device lacks its earlier value after the undo",
+    "rollout-hand-takes-nothing": "a device lacks its earlier value after the undo",
+    "rollout-step-given-twice": "a device did not get the value once",
     "rollout-step-not-withdrawn": "a late write has changed a device after the undo",
     "rollout-mark-not-compared": "a late write has changed a device after the undo",
-    "rollout-predecessor-lost": "a device lacks its earlier value after the undo",
-    "rollout-canary-forgets-step": "more devices than the canary had a bad value",
-    "rollout-silence-succeeds": "more devices than the canary had a bad value",
     "rollout-abort-leaves-offline": "an offline device would get the value after the abort",
+    "rollout-pending-answers": "more devices than the canary had a bad value",
 }
 ALL = {"canary_percent": 100}
 OSLO = {"standing": True, "selection": {"labels": {"site": "oslo"}}, **ALL}
@@ -58,9 +64,7 @@ async def fleet(world, count, online=None, react=lambda settings: settings):
 
 
 async def set_schema(world, schema):
-    await world.keys.ask(
-        cache_pb2.Operation(key=methods.SCHEMA_KEY, put={"value": json.dumps(schema).encode()})
-    )
+    await world.keys.ask(cache_pb2.Operation(key=SCHEMA_KEY, put={"value": json.dumps(schema).encode()}))
 
 
 async def ended(world, name, action):
@@ -111,35 +115,177 @@ async def test_stages_grow_after_the_soak_time_and_keep_the_rate(world):
     assert (found.state, found.stage, dict(found.counts)) == ("done", 4, {"succeeded": 30})
 
 
+async def answer(world, names, **report):
+    for name in names:
+        await world.sync(name)
+        await world.sync(name, report)
+
+
 @in_world
-async def test_an_offline_canary_is_replaced(world):
-    """It neither blocks the rollout nor lets it grow, and gets the value with a later stage."""
-    await fleet(world, 10, online=range(2, 10))
-    await world.start("it", {"level": "new"}, canary_devices=2)
-    await world.work("it", DEADLINE_S + 5)
-    assert world.ever(level="new") == {"d00", "d01"}
-    await world.work("it", 8)
-    assert [name for name, it in world.desired().items() if it["level"] == "new"] == ["d02", "d03"]
+async def test_a_stage_grows_only_as_far_as_its_answers_allow(world):
+    """Silent devices keep their places for good, and the status says what is missing."""
+    await fleet(world, 60, online=())
+    await world.start("it", {"level": "new"}, canary_devices=20)
+    silent = await world.work("it", 5 * DEADLINE_S)
+    canary = sorted(world.ever(level="new"))
+    await answer(world, canary[:2], level="new")
+    await world.work("it", 5 * DEADLINE_S)
+    assert len(canary) == len(world.ever(level="new")) == 20
+    assert "only 0 of the 20 devices" in silent.problem
+    assert "when 3 have" in silent.problem
+
+    await answer(world, canary[2:3], level="new")
+    found = await world.work("it", 5 * DEADLINE_S)
+
+    assert (found.state, len(world.ever(level="new"))) == ("running", 30)
+
+
+@in_world
+async def test_devices_that_were_heard_last_come_first(world):
+    """So a fleet that is mostly offline has a canary that answers. Among equals, names do not decide."""
+    await fleet(world, 60, online=())
+    for name in list(world.history)[:20]:
+        await world.sync(name)
+    await asyncio.sleep(3600)
+    online = list(world.history)[40:]
+    world.devices = [asyncio.create_task(world.live(name)) for name in online]
+    await world.start("it", {"level": "new"}, canary_devices=4)
+    await world.work("it", 1)
+    canary = world.ever(level="new")
 
     found = await world.work("it")
 
-    assert (found.state, dict(found.counts)) == ("done", {"succeeded": 8, "pending": 2})
-    assert all(it == {"level": "new"} for it in world.desired().values())
+    assert set(online[:4]) != canary < set(online)
+    assert (len(canary), found.state, dict(found.counts)) == (4, "done", {"succeeded": 20, "pending": 40})
 
 
 @in_world
-async def test_devices_that_have_the_value_are_no_canary(world):
-    """They would succeed without trying anything."""
+async def test_devices_that_report_the_value_are_no_canary(world):
+    """They would succeed without trying anything. They do not get it beyond the canary either."""
     await fleet(world, 12, react=lambda settings: {})
-    for name in ("d00", "d01"):
-        await world.update(name, desired={"level": "bad"}, reported={"level": "bad"})
-    await world.update("d02", reported={"level": "bad"})
+    for name in list(world.history)[:9]:
+        await world.update(name, reported={"level": "bad"})
 
-    assert dict((await world.start("it", {"level": "bad"}, canary_devices=2)).counts)["unchanged"] == 3
+    assert dict((await world.start("it", {"level": "bad"}, canary_devices=2)).counts)["unchanged"] == 9
     found = await world.work("it")
 
-    assert (found.state, dict(found.counts)) == ("aborted", {"unchanged": 3, "failed": 2, "waiting": 7})
-    assert (await world.outcomes("it", "failed"))["d03"] == "it reports nothing for level"
+    assert (found.state, dict(found.counts)) == ("aborted", {"failed": 2, "waiting": 10})
+    assert set((await world.outcomes("it", "failed")).values()) == {"it reports nothing for level"}
+
+
+@pytest.mark.parametrize(("report", "state"), [({"level": 0}, "done"), ({}, "aborted")])
+@in_world
+async def test_a_value_that_is_desired_but_not_reported_is_sent_again_and_judged(world, report, state):
+    """A second rollout of a value must not be done while the device lacks it."""
+    await fleet(world, 1, online=())
+    point = (await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="d00"))).point
+    await world.start("it", {"level": 0})
+    assert (await world.work("it", 5 * DEADLINE_S)).state == "running"
+
+    missed = await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="d00", since=point))
+    await world.sync("d00", report)
+
+    assert (missed.patch, (await world.work("it")).state) == ('{"level":0}', state)
+
+
+@pytest.mark.parametrize("plan", [ALL, {"canary_devices": 2}, ALL | {"standing": True}])
+@in_world
+async def test_slow_devices_of_the_last_stage_still_abort_it(world, plan):
+    """More than half have succeeded before the others fetch the change."""
+    await fleet(world, 10, online=())
+    await world.start("it", {"tz": 9}, **plan)
+    await world.work("it", 1)
+    await answer(world, sorted(world.ever(tz=9))[:2], tz=9)
+    await world.work("it", 2 * SOAK_S)
+    await answer(world, sorted(await world.outcomes("it", "pending"))[:5], tz=9)
+    await world.work("it", 2 * SOAK_S)
+
+    await answer(world, await world.outcomes("it", "pending"))
+
+    assert (await world.work("it", 2 * DEADLINE_S)).reason == "3 of 10 devices failed, more than 10 %"
+
+
+@in_world
+async def test_a_standing_rollout_aborts_if_its_few_answers_are_failures(world):
+    """Although they are a small share of the group."""
+    await fleet(world, 20, online=[0], react=lambda settings: {})
+    await world.start("it", {"tz": "bad"}, standing=True, **ALL)
+
+    assert (await world.work("it", 5 * DEADLINE_S)).state == "aborted"
+
+
+@pytest.mark.parametrize(("react", "state", "reached"), [(dict, "done", 20), (lambda _: {}, "aborted", 1)])
+@in_world
+async def test_devices_that_match_after_the_start_wait_for_the_canary(world, react, state, reached):
+    """Also if the canary was all that matched."""
+    await fleet(world, 20, react=react)
+    await world.update("d00", labels={"ring": "1"})
+    await world.start("it", {"level": "new"}, selection={"labels": {"ring": "1"}})
+    for name in list(world.history):
+        await world.update(name, labels={"ring": "1"})
+
+    assert ((await world.work("it")).state, len(world.ever(level="new"))) == (state, reached)
+
+
+@in_world
+async def test_a_state_from_an_older_backup_neither_widens_the_canary_nor_hinders_the_undo(world):
+    """The shards of a backup are from different moments. The documents tell what the state has forgotten."""
+    await fleet(world, 20, online=())
+    before = world.desired()
+    await world.start("it", {"level": "new"}, canary_devices=5, rate=4)
+    await world.work("it", 10)
+    await world.jobs.ask(cache_pb2.Operation(key=b"v1/state/fleet/it", delete={}))
+    await world.work("it", 10)
+    await world.jobs.ask(cache_pb2.Operation(key=b"v1/state/fleet/it", delete={}))
+
+    await ended(world, "it", "undo")
+
+    assert (len(world.ever(level="new")), world.desired()) == (5, before)
+
+
+@in_world
+async def test_a_report_of_the_value_counts_as_a_fetch(world):
+    """So a device that no node has seen fetch can fail by going back to its old value."""
+    await fleet(world, 1, online=())
+    await world.start("it", {"level": 9})
+    await world.work("it", 1)
+
+    for level in (9, 0):
+        await world.update("d00", reported={"level": level})
+
+    assert (await world.work("it")).state == "aborted"
+
+
+@pytest.mark.parametrize("action", ["abort", "undo"])
+@in_world
+async def test_taking_back_without_a_worker_says_that_devices_still_get_the_change(world, action):
+    """At once, in the answer."""
+    await fleet(world, 1, online=())
+    await world.start("it", {"level": 9})
+
+    problem = (await world.change("it", action)).problem
+
+    assert "devices can still fetch it" in problem
+    assert "holdfast worker" in problem
+
+
+@in_world
+async def test_a_request_id_finds_only_the_same_start(world):
+    """Another plan is refused. Another rollout with that id does not take the marks of the first."""
+
+    async def start(name, desired, **plan):
+        return await world.call("Start", name, plan={"desired": desired, **plan}, request_id="ticket-7")
+
+    await fleet(world, 1)
+    for name in ("a", "a", "b"):
+        await start(name, json.dumps({name: 1}), selection={})
+        await world.work(name)
+
+    assert world.desired() == {"d00": {"level": 0, "a": 1, "b": 1}}
+    with pytest.raises(InvalidError, match="already exists, and is done"):
+        await start("a", '{"a": 2}', selection={})
+    with pytest.raises(InvalidError, match="is required"):
+        await start("c", '{"c": 1}', devices=[])
 
 
 @pytest.mark.parametrize(
@@ -230,6 +376,51 @@ async def test_two_rollouts_of_a_field_are_undone_in_any_order(world, order, bet
         assert world.desired() == {"d00": {"level": between if name == order[0] else 0}}
 
 
+def random_patch(chance, *leaves, depth=3):
+    def value():
+        return random_patch(chance, *leaves, depth=depth - 1) if depth > 1 and chance.random() < 0.5 else None
+
+    return {name: value() or chance.choice(leaves) for name in chance.sample("ab", chance.randint(1, 2))}
+
+
+def test_after_undos_in_any_order_it_is_as_if_those_rollouts_had_never_run():
+    """Also if one sets `wifi`, and another `wifi/ssid`."""
+    for seed in range(300):
+        chance, document = random.Random(seed), Document("d", b"", 0, 1)
+        document.patch("desired", before := random_patch(chance, "own"), replace=True)
+        texts = {name: patches.dumps(random_patch(chance, name, name, None)) for name in "xyz"}
+        changes = [Change(rollouts_pb2.RolloutPlan(desired=text), name, name) for name, text in texts.items()]
+        for change in changes:
+            change.give(document, change.draft(document), 1)
+
+        for undone in chance.sample(changes, 3):
+            undone.take_back(document, 2)
+            changes.remove(undone)
+            expected = Document("d", b"", 0, 1)
+            expected.patch("desired", before, replace=True)
+            for change in changes:
+                change.give(expected, change.draft(expected), 1)
+            assert document.values("desired") == expected.values("desired"), (
+                seed,
+                before,
+                texts,
+                undone.name,
+            )
+
+
+@in_world
+async def test_an_undo_does_not_revive_what_a_later_rollout_has_deleted(world):
+    """That one has lost the object to a write by hand, so it no longer covers the first."""
+    await world.update("d", desired={"wifi": {"ssid": "own"}})
+    await spread(world, "one", {"wifi": {"ssid": "one"}})
+    await spread(world, "two", {"wifi": None})
+    await world.update("d", desired={"wifi": {"off": True}})
+
+    await ended(world, "one", "undo")
+
+    assert world.desired() == {"d": {"wifi": {"off": True}}}
+
+
 @in_world
 async def test_an_undo_that_the_schema_refuses_says_so_and_can_be_repeated(world):
     """The schema came after the rollout."""
@@ -290,16 +481,17 @@ async def test_of_two_overlapping_starts_at_once_one_is_refused(world):
 async def test_a_node_refuses_the_step_of_a_frozen_worker(world):
     """At once after a pause or an abort, although no other worker has run since."""
     await fleet(world, 3, online=())
-    await world.call("Start", "it", plan={"desired": '{"level": 9}'}, request_id="job")
-    await world.work("it", 0.015)  # it has saved its first step
+    await world.start("it", {"level": 9})
+    await world.work("it", 0.035)  # it has saved its first step
+    job_id = json.loads((await world.jobs.read(b"v1/jobs/fleet/it"))[0])["id"]
 
     for action in ("pause", "abort"):
         await world.change("it", action)
         with pytest.raises(ConditionFailedError, match="rollout it is"):
-            await world.call("Step", "it", id="job", step=1)
+            await world.call("Step", "it", id=job_id, step=1)
     assert (await world.work("it")).state == "aborted"
     with pytest.raises(ConditionFailedError, match="not the job's latest"):
-        await world.call("Step", "it", id="job", step=1)
+        await world.call("Step", "it", id=job_id, step=1)
     with pytest.raises(InvalidError, match="is aborted"):
         await world.change("it", "resume")
     assert not world.ever(level=9)

@@ -10,6 +10,8 @@ ENDS: Final = frozenset(("done", "aborted", "undone"))
 """The states in which a rollout needs no worker."""
 BATCH_MAX: Final = 250
 """The devices of a step. Their names are in the job's state."""
+RANK_MAX: Final = 0xFFFF
+"""Of a device whose answer would prove something. See `rank_max` in rollouts.proto."""
 
 
 class Goal(StrEnum):

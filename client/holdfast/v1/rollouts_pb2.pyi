@@ -43,7 +43,9 @@ class RolloutPlan(_message.Message):
     canary_percent: _builtins.float
     canary_devices: _builtins.int
     growth: _builtins.float
-    """After each stage, so many times as many devices may have the change: above 1, at most 1000. Absent: 5."""
+    """After each stage, so many times as many devices may have the change, or fewer if less than half have
+    answered: 1.01 to 1000. Absent: 5.
+    """
     rate: _builtins.float
     """Devices written per second, 0.001 to 1e6. Absent: 1000."""
     soak_ms: _builtins.int
@@ -60,7 +62,7 @@ class RolloutPlan(_message.Message):
     """
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
-        """Absent: all devices."""
+        """Required, unless `devices` has a name. Empty: all devices."""
 
     @_builtins.property
     def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -155,7 +157,7 @@ class Rollout(_message.Message):
     reason: _builtins.str
     """Why it has aborted by itself."""
     problem: _builtins.str
-    """Why no worker makes progress. Empty: nothing is wrong, or it has ended."""
+    """Why it makes no progress: no worker runs it, or too few devices answer. Empty: nothing is wrong, or it has ended."""
     total: _builtins.int
     """The devices that matched at its start."""
     stage: _builtins.int
@@ -206,7 +208,7 @@ class RolloutDevice(_message.Message):
     pending     it has not fetched the change
     trying      it has fetched it, and neither succeeded nor failed yet
     succeeded, failed
-    unchanged   it had or reported the values before
+    unchanged   it reported the values before
     overridden  its fields were set by hand, or by another rollout
     refused     the schema, a limit or a running rollout does not allow the write
     undone      it has its earlier values again
@@ -244,7 +246,7 @@ class RolloutsStartRequest(_message.Message):
     dry_run: _builtins.bool
     """Check and count, but store nothing."""
     request_id: _builtins.str
-    """Random, at most 64 bytes. A repeat with the same id finds its rollout. Empty: it finds the name taken."""
+    """Random, at most 64 bytes. A repeat with the same id and plan finds its rollout. Empty: only until that has ended."""
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
     def __init__(
@@ -446,15 +448,17 @@ class RolloutsSurveyRequest(_message.Message):
     OUTCOMES_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
-    UNTIL_FIELD_NUMBER: _builtins.int
+    RANK_MAX_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     limit: _builtins.int
     """Of the listed devices of a page, 1..1000. 0: 1000."""
     page: _builtins.bytes
     """`next` of the page before."""
-    until: _builtins.bytes
-    """Stop before this earlier `next`. Empty: at the last device."""
+    rank_max: _builtins.int
+    """For workers: only the waiting devices up to this rank. Those that were heard last have the lowest, and those that
+    report the values already have 65536. Absent: all devices.
+    """
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """List the devices with these outcomes. Empty: only count."""
@@ -467,19 +471,21 @@ class RolloutsSurveyRequest(_message.Message):
         outcomes: _abc.Iterable[_builtins.str] | None = ...,
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
-        until: _builtins.bytes = ...,
+        rank_max: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "rank_max", b"rank_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "name", b"name", "namespace", b"namespace", "outcomes", b"outcomes", "page", b"page", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "limit", b"limit", "name", b"name", "namespace", b"namespace", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__rank_max: _TypeAlias = _typing.Literal["rank_max"]  # noqa: Y015
+    _WhichOneofArgType__rank_max: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rank_max) -> _WhichOneofReturnType__rank_max | None: ...
 
 Global___RolloutsSurveyRequest: _TypeAlias = RolloutsSurveyRequest  # noqa: Y015
 
 @_typing.final
 class RolloutsSurveyResponse(_message.Message):
-    """A page also ends at 2000 examined keys, so it may be empty."""
+    """A page also ends at 2000 examined keys or after a second, so it may be empty."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -507,10 +513,13 @@ class RolloutsSurveyResponse(_message.Message):
     COUNTS_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
     NOW_MS_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty: this is the last page. Later pages have higher bytes."""
     now_ms: _builtins.int
     """The cluster's time, in ms since 1970."""
+    step: _builtins.int
+    """For workers: the highest step that has written one of these devices. 0: none has."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
@@ -524,10 +533,11 @@ class RolloutsSurveyResponse(_message.Message):
         counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         next: _builtins.bytes = ...,
         now_ms: _builtins.int = ...,
+        step: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "next", b"next", "now_ms", b"now_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "next", b"next", "now_ms", b"now_ms", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -590,7 +600,7 @@ class RolloutsStepResponse(_message.Message):
     GIVEN_FIELD_NUMBER: _builtins.int
     COUNTS_FIELD_NUMBER: _builtins.int
     given: _builtins.int
-    """The devices of the step to which it has given new values, in this attempt or an earlier one."""
+    """The devices of the step that it has given the change, in this attempt or an earlier one, or that are deleted."""
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """All of them by their outcome afterwards."""

@@ -19,7 +19,7 @@ from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 
 from holdfast_worker import calls
-from holdfast_worker.rollout.stages import Next, State, Tally, decide
+from holdfast_worker.rollout.stages import Settings, State, Tally, decide
 from holdfast_worker.run import Run, StoppedError
 
 CALL_S: Final = 30.0
@@ -37,16 +37,6 @@ _UNDO: Final = dict.fromkeys(_HAVE_IT, Action.UNDO)
 _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
 
-class Settings(msgspec.Struct):
-    """As the node has stored them. total, canary and counts: devices at the start."""
-
-    plan: dict[str, Any]
-    goal: Goal
-    total: int
-    canary: int
-    counts: dict[str, int]
-
-
 async def work(run: Run) -> None:
     await Rollout(run, partial(_call, run)).work()
 
@@ -62,11 +52,7 @@ class Rollout:
     def __init__(self, run: Run, call: Callable[..., Awaitable[Any]]) -> None:
         """call: takes a method of Rollouts, and the fields of its request but namespace and name."""
         self._run, self._call, self._settings = run, call, run.settings(Settings)
-        first = {
-            "limit": self._settings.canary,
-            "counts": self._settings.counts,
-            "total": self._settings.total,
-        }
+        first = {"limit": self._settings.canary, "counts": self._settings.counts}
         try:
             self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
             self._state = msgspec.convert(run.state or first, State)
@@ -86,72 +72,61 @@ class Rollout:
         if is_running and not state.ended:
             await self._spread()
         while is_running and state.ended == "standing" and not state.reason:
-            await self._stand()
+            await asyncio.sleep(self._count_at - self._clock())
+            await self._judge(STANDING_REST_FACTOR, _FOLLOW_GROUP)
         if goal is Goal.UNDO:
             await self._end("undone", _UNDO)
         elif goal is Goal.ABORT or state.reason:
             await self._end("aborted", _WITHDRAW)
 
     async def _spread(self) -> None:
-        """Runs the stages, until the last one has passed or too many devices have failed."""
+        """Runs the stages, until the last one has passed or too many devices have failed.
+
+        It begins with a count, which finds what a restore has made the state forget.
+        """
         state = self._state
         while not state.ended and not state.reason:
-            if (state.given or not state.room) and self._clock() >= self._count_at:
-                await self._judge()
+            if self._clock() >= self._count_at:
+                await self._judge(REST_FACTOR, {})
             elif state.room and self._clock() >= self._give_at:
                 await self._give()
             else:
-                due = [self._give_at] * bool(state.room) + [self._count_at] * bool(
-                    state.given or not state.room
-                )
-                await asyncio.sleep(min(due) - self._clock())
+                due_at = min(self._give_at, self._count_at) if state.room else self._count_at
+                await asyncio.sleep(due_at - self._clock())
 
     async def _give(self) -> None:
         state = self._state
-        size = min(state.room, self._batch_size)
-        page = await self._call("Survey", outcomes=[Outcome.WAITING], limit=size, page=state.page)
-        state.turn_page(page.next)
+        size, rank_max = min(state.room, self._batch_size), state.next_search(self._settings)
+        page = await self._call(
+            "Survey", outcomes=[Outcome.WAITING], limit=size, page=state.page, rank_max=rank_max
+        )
+        state.page, state.search = page.next, state.search + (not page.next)
         if page.devices:
-            state.since_ms = 0
+            state.news_ms = state.enough_ms = 0
             await self._step(Action.GIVE, [each.device for each in page.devices])
 
-    async def _judge(self) -> None:
-        state = self._state
-        tally = await self._count(REST_FACTOR)
-        decision = decide(state, self._plan, self._settings.canary, tally)
-        if decision is Next.FINISH:
-            state.ended = "standing" if self._plan.standing else "done"
-        elif decision is Next.REPLACE:
-            tally = await self._count(REST_FACTOR, _WITHDRAW)
-            state.given = tally.fetched + tally.counts[Outcome.PENDING]
-            state.begin_stage(tally)
-        await self._save()
-
-    async def _stand(self) -> None:
-        await asyncio.sleep(self._count_at - self._clock())
-        tally = await self._count(STANDING_REST_FACTOR, _FOLLOW_GROUP)
-        decide(self._state, self._plan, self._settings.canary, tally)
+    async def _judge(self, rest_factor: int, actions: Mapping[Outcome, Action]) -> None:
+        decide(self._state, self._plan, self._settings, await self._count(rest_factor, actions))
         await self._save()
 
     async def _end(self, ended: str, actions: Mapping[Outcome, Action]) -> None:
         state = self._state
-        state.has_tried_all = True  # so that no device is missed if a restore has set the state back
         await self._count(0, actions)
         if ended == "undone":
             state.counts = _with_refusals(state.counts)
         state.ended, state.generation = ended, self._run.job.generation
         await self._save()
 
-    async def _count(self, rest_factor: int, actions: Mapping[Outcome, Action] | None = None) -> Tally:
-        """Surveys the devices that may have the change. Those with an outcome in `actions` get a step."""
-        state, plan, actions = self._state, self._plan, actions or {}
-        until = b"" if state.has_tried_all else state.reach
+    async def _count(self, rest_factor: int, actions: Mapping[Outcome, Action]) -> Tally:
+        """Surveys all devices. Those with an outcome in `actions` get a step."""
+        state, plan = self._state, self._plan
         counts, times_ms, place, busy_s = Counter[str](), list[int](), b"", 0.0
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         while not times_ms or place:
             began = self._clock()
-            page = await self._call("Survey", outcomes=list(actions), limit=limit, page=place, until=until)
+            page = await self._call("Survey", outcomes=list(actions), limit=limit, page=place)
             busy_s += self._clock() - began
+            state.step = max(state.step, page.step)  # a restore may have set it back
             counts.update(page.counts)
             counts.subtract(each.outcome for each in page.devices)
             for action in dict.fromkeys(actions.values()):
@@ -160,8 +135,6 @@ class Rollout:
             place = page.next
             times_ms.append(page.now_ms)
             self._report()
-        if until:
-            counts[Outcome.WAITING] += max(0, self._settings.total - counts.total())
         state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
         rest_s = min(REST_S_MAX, max(REST_S_MIN, min(plan.soak_ms, plan.deadline_ms) / 10_000))
         self._count_at = self._clock() + max(rest_s, rest_factor * busy_s)

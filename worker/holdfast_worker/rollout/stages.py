@@ -1,21 +1,40 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
-Invariant: before the last stage, `given` never exceeds `limit`, which grows only after devices have answered.
+Invariants:
+- `given` never falls and never exceeds `limit`: a device that had the change keeps its place for good.
+- `limit` is the canary, or at most twice the growth for each device that has answered.
 """
 
 from __future__ import annotations
 
-import enum
 import math
 from collections import Counter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from holdfast._shared.rollouts import BATCH_MAX, Outcome
+from holdfast._shared.rollouts import RANK_MAX, Goal, Outcome
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
 
-REPLACE_MS_MIN: Final = 30_000
-"""However short the deadline is, the devices of a stage have so long to fetch before others replace them."""
+QUIET_MS_MIN: Final = 10_000
+"""However short the deadline is, devices have so long to fetch before they are taken to be offline."""
+SEARCHES: Final = 3
+"""Of a stage, each over all devices: for the lowest ranks, for all that can prove something, for the rest."""
+
+
+class Settings(Struct):
+    """As the node has stored them.
+
+    Attributes:
+        total, canary, counts: devices at the start.
+        cuts: the ranks up to which there were as many devices as the canary, twice as many, and so on.
+    """
+
+    plan: dict[str, Any]
+    goal: Goal
+    total: int
+    canary: int
+    counts: dict[str, int]
+    cuts: list[int]
 
 
 class State(Struct, kw_only=True):
@@ -25,16 +44,14 @@ class State(Struct, kw_only=True):
         step: the number of the latest step, which does `action` to the devices in `batch`.
         batch: empty once the step is finished.
         ended: done, standing, aborted or undone; empty before. generation: of the job at that time.
-        reason: why it aborts by itself.
-        total: the devices that matched at the start.
-        given: how many devices have got the change, without those in `batch`.
-        page: where the search for further devices goes on.
-        reach: no device from this page on has the change, unless `has_tried_all`.
-        has_gaps: the change was withdrawn during this pass over the devices, so another pass follows.
-        is_spread: no device waits.
-        since_ms: when the stage last had news that it waits for. 0: at the next count.
+        reason: why it aborts by itself. problem: why it can neither grow nor end.
+        given: how many devices have ever got the change, without those in `batch`.
+        search, page: how many searches of this stage are finished, and where the next one goes on.
+        has_searched_again: for devices that appeared after the searches had passed them.
         fetched: the most devices that a count has found to have fetched the change.
-        given_before, fetched_before, answered_before: at the start of the stage.
+        news_ms: when that number last rose, or devices were written. 0: at the next count.
+        enough_ms: since when enough devices have fetched it for a decision. 0: they have not.
+        lead_before: `Tally.lead` at the start of the stage.
     """
 
     step: int = 0
@@ -43,38 +60,30 @@ class State(Struct, kw_only=True):
     ended: str = ""
     generation: int = 0
     reason: str = ""
+    problem: str = ""
     stage: int = 1
     limit: int
     counts: dict[str, int]
-    total: int
     given: int = 0
+    search: int = 0
     page: bytes = b""
-    reach: bytes = b""
-    has_tried_all: bool = False
-    has_gaps: bool = False
-    is_spread: bool = False
-    since_ms: int = 0
+    has_searched_again: bool = False
     fetched: int = 0
-    given_before: int = 0
-    fetched_before: int = 0
-    answered_before: int = 0
+    news_ms: int = 0
+    enough_ms: int = 0
+    lead_before: int = 0
 
     @property
     def room(self) -> int:
-        """How many devices the next step may take. The last stage also takes those that are new."""
-        if self.is_spread:
-            return 0
-        return BATCH_MAX if self.limit >= self.total else max(0, self.limit - self.given)
+        """How many more devices this stage may take."""
+        return max(0, self.limit - self.given) if self.search < SEARCHES else 0
 
-    def turn_page(self, following: bytes) -> None:
-        """following: empty at the end of a pass."""
-        self.page, self.reach = following, max(self.reach, following)
-        if not following:
-            self.has_tried_all, self.is_spread, self.has_gaps = True, not self.has_gaps, False
-
-    def begin_stage(self, tally: Tally) -> None:
-        self.given_before, self.answered_before = self.given, tally.answered
-        self.fetched_before = self.fetched = tally.fetched
+    def next_search(self, settings: Settings) -> int:
+        """Returns its highest rank. A stage with room for all devices prefers none."""
+        if self.limit >= settings.total:
+            self.search = SEARCHES - 1
+        cuts = (cut for at, cut in enumerate(settings.cuts) if settings.canary << at >= self.limit)
+        return (next(cuts, RANK_MAX), RANK_MAX, RANK_MAX + 1)[self.search]
 
 
 class Tally(NamedTuple):
@@ -85,51 +94,73 @@ class Tally(NamedTuple):
     ended_ms: int
 
     @property
-    def answered(self) -> int:
+    def judged(self) -> int:
         return self.counts[Outcome.SUCCEEDED] + self.counts[Outcome.FAILED]
 
     @property
     def fetched(self) -> int:
-        return self.answered + self.counts[Outcome.TRYING]
+        return self.judged + self.counts[Outcome.TRYING]
+
+    @property
+    def answered(self) -> int:
+        """With those that reported the values before. They are written only when no others are left."""
+        return self.judged + self.counts[Outcome.UNCHANGED]
+
+    @property
+    def have_it(self) -> int:
+        return self.answered + self.counts[Outcome.TRYING] + self.counts[Outcome.PENDING]
+
+    @property
+    def lead(self) -> int:
+        """It is back at its value from before a stage when half of that stage has fetched the change."""
+        return self.fetched - self.counts[Outcome.PENDING]
 
 
-class Next(enum.Enum):
-    """What the job does after a count. REPLACE: gives the change to other devices than the pending ones."""
-
-    WAIT = enum.auto()
-    ABORT = enum.auto()
-    GROW = enum.auto()
-    REPLACE = enum.auto()
-    FINISH = enum.auto()
-
-
-def decide(state: State, plan: RolloutPlan, canary: int, tally: Tally) -> Next:
-    """Changes the state as the decision requires."""
+def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
+    """Lets the rollout abort, grow, end or wait, by changing its state."""
+    state.given, state.problem = max(state.given, tally.have_it), ""  # a restore may have set it back
     # The first few answers must not decide alone, so they count as a share of the whole canary.
-    if _has_failed(state, plan, tally, max(tally.fetched, min(canary, state.given))):
-        return Next.ABORT
-    if plan.standing and state.is_spread:
-        return Next.FINISH
-    if state.room or not _is_settled(state, plan, tally):
-        return Next.WAIT
-    return _after_stage(state, plan, tally)
+    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.given))):
+        return
+    if state.ended:  # it is standing
+        _has_passed(state, plan, tally, is_last=True)
+    elif not state.room:
+        _judge_stage(state, plan, settings, tally)
 
 
-def _after_stage(state: State, plan: RolloutPlan, tally: Tally) -> Next:
-    if _has_failed(state, plan, tally, tally.answered):
-        return Next.ABORT
-    has_answers = tally.answered > (0 if state.has_tried_all else state.answered_before)
-    if state.is_spread:
-        is_open = tally.counts[Outcome.PENDING] or tally.counts[Outcome.TRYING]
-        return Next.FINISH if has_answers or not is_open else Next.WAIT
-    if not has_answers:
-        if tally.began_ms < state.since_ms + REPLACE_MS_MIN:
-            return Next.WAIT
-        state.has_gaps = True
-        return Next.REPLACE
-    state.stage, state.limit = state.stage + 1, math.ceil(state.limit * plan.growth)
-    state.begin_stage(tally)
-    return Next.GROW
+def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
+    has_places = state.given < state.limit
+    is_last = not tally.counts[Outcome.WAITING] or (has_places and state.has_searched_again)
+    if plan.standing and (is_last or state.limit >= settings.total):
+        state.ended = "standing"
+    elif has_places and not is_last:
+        state.search, state.has_searched_again = 0, True
+    elif _has_passed(state, plan, tally, is_last=is_last):
+        _after_stage(state, plan, tally, is_last=is_last)
+
+
+def _has_passed(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> bool:
+    """Once the stage has settled, its failures count as a share of those that have answered."""
+    is_settled = _is_settled(state, plan, tally, is_last=is_last)
+    return is_settled and not _has_failed(state, plan, tally, tally.judged)
+
+
+def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> None:
+    allowed, needed = (
+        math.ceil(2 * plan.growth * tally.answered),
+        tally.have_it if is_last else state.limit + 1,
+    )
+    if allowed < needed:
+        state.problem = (
+            f"only {tally.answered} of the {state.given} devices that were given the change have answered."
+            f" It goes on when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
+            " offline, abort it and start a new one, which tries the devices that were heard last"
+        )
+    elif is_last:
+        state.ended = "done"
+    else:
+        state.stage, state.limit = state.stage + 1, min(allowed, math.ceil(state.limit * plan.growth))
+        state.search, state.page, state.lead_before = 0, b"", tally.lead
 
 
 def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> bool:
@@ -144,15 +175,18 @@ def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> b
     return True
 
 
-def _is_settled(state: State, plan: RolloutPlan, tally: Tally) -> bool:
-    """Whether half of the stage has fetched the change or no more devices do, and those have answered."""
-    half = state.fetched_before + (state.given - state.given_before) / 2
-    if not state.since_ms or (state.fetched < half and state.fetched < tally.fetched):
-        state.since_ms = tally.ended_ms
-    state.fetched = max(state.fetched, tally.fetched)
-    waited_ms = tally.began_ms - state.since_ms
-    # In a large fleet some device is always trying. Those that were at `since_ms` have answered by then.
+def _is_settled(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> bool:
+    """Whether enough devices have fetched the change or no more do, and those have answered."""
+    is_enough = tally.lead >= state.lead_before
+    if is_last:  # nothing is judged after it, so the pending devices must be too few to abort it
+        doubtful = tally.counts[Outcome.PENDING] + tally.counts[Outcome.FAILED]
+        is_enough &= 100 * doubtful <= plan.max_failures_percent * tally.have_it
+    state.enough_ms = (state.enough_ms or tally.ended_ms) if is_enough else 0
+    if not state.news_ms or tally.fetched > state.fetched:
+        state.news_ms, state.fetched = tally.ended_ms, max(state.fetched, tally.fetched)
+    waited_ms = tally.began_ms - (state.enough_ms or state.news_ms)
+    # In a large fleet some device is always trying. Those that were when the wait began answer in this time.
     trial_ms = plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
     if tally.counts[Outcome.TRYING] and waited_ms < trial_ms:
         return False
-    return state.fetched >= half or waited_ms >= plan.deadline_ms
+    return is_enough or waited_ms >= max(plan.deadline_ms, QUIET_MS_MIN)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import Document
@@ -14,7 +15,11 @@ from holdfast._shared.rollouts import Outcome
 from holdfast.errors import InvalidError
 from holdfast.v1 import rollouts_pb2 as pb
 
+from holdfast_node.devices.rollouts import layers
+
 DETAIL_CHARS_MAX: Final = 200
+SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
+"""JSON of this length has neither too many fields nor too many bytes."""
 
 
 class Verdict(NamedTuple):
@@ -25,10 +30,17 @@ class Verdict(NamedTuple):
 
 
 class Draft(NamedTuple):
-    """What giving the change would do to a document. fields: empty if it gets none."""
+    """What giving the change would do to a document.
+
+    Attributes:
+        fields: empty if it gets none.
+        again: those that have their values already, which the device does not report.
+        is_unchanged: the device has nothing to do, so its answer would prove nothing.
+    """
 
     desired: Json
     fields: list[Field]
+    again: list[Path]
     is_unchanged: bool
 
 
@@ -48,27 +60,33 @@ class Change:
     def selects(self, document: Document) -> bool:
         return (not self._names or document.device in self._names) and self._selection.matches(document)
 
-    def shared_path(self, paths: Any) -> Path | None:
+    def shared_path(self, paths: Iterable[Path]) -> Path | None:
         """One of its fields that overlaps one of these paths."""
         return next((own for path in paths for own in self.values if marks.overlap(own, path)), None)
 
     # ---- giving ----
 
+    def may_refuse(self, document: Document) -> bool:
+        """False if `draft` is sure to give all fields, which is much cheaper to tell."""
+        size = len(document.record.desired.json) + len(self.plan.desired)
+        return bool(self._rules or self.plan.standing or size > SMALL_CHARS)
+
     def draft(self, document: Document) -> Draft:
-        before = document.values("desired")
-        desired, fields = patches.merged({}, before), []
-        for path, value in self.values.items():
-            field = Field(path, *_predecessor(before, path))
-            if not self.plan.standing or _takes_default(document, field):
-                fields.append(field)
-                _assign(desired, path, value)
-        changed = [each.path for each in fields if not _has(before, each.path, self.values[each.path])]
+        before, reported = document.values("desired"), document.values("reported")
+        fields = [layers.field_over(before, path) for path in self.values]
+        if self.plan.standing:
+            fields = [each for each in fields if layers.takes_default(document, each)]
+        given = {each.path: self.values[each.path] for each in fields}
+        desired = layers.laid_over(before, given)
+        same = {
+            path for path, value in given.items() if patches.is_identical(patches.at(before, path), value)
+        }
         _check_limits(desired)
-        if changed and self._rules:
+        if self._rules and len(same) < len(given):
             schema.check(self._rules, desired)
-        reported = document.values("reported") if changed else {}
-        is_news = any(self.values[path] is None or not self._is_reported(reported, path) for path in changed)
-        return Draft(desired, fields, not is_news)
+        lacking = [path for path in given if not self._is_reported(reported, path)]
+        deletes = any(value is None and path not in same for path, value in given.items())
+        return Draft(desired, fields, [path for path in lacking if path in same], not (lacking or deletes))
 
     def give(self, document: Document, draft: Draft, step: int) -> None:
         plan, earlier = self.plan, marks.find(document, self.id)
@@ -78,22 +96,20 @@ class Change:
         mark.given_ms = document.now_ms - document.record.created_ms
         mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
         given = {each.path for each in draft.fields}
-        exceptions = [each for each in marks.fields_of(earlier or Mark()) if each.path not in given]
+        exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
         marks.store_fields(mark, exceptions + draft.fields)
-        document.patch("desired", draft.desired, replace=True)
+        document.patch("desired", draft.desired, replace=True, again=draft.again)
         marks.add(document, mark)
 
     # ---- taking back ----
 
-    def restored(self, document: Document, mark: Mark) -> Json:
-        """The desired section with the predecessors of the fields that the rollout holds."""
-        desired = patches.merged({}, present := document.values("desired"))
-        for field in _held(document, mark):
-            _restore(desired, field)
-        _check_limits(desired)
-        if self._rules and self._is_valid(present):  # otherwise the schema is newer than both
-            schema.check(self._rules, desired)
-        return desired
+    def restored(self, document: Document, mark: Mark) -> layers.Remainder:
+        """The document without this rollout."""
+        remainder = layers.without(document, mark)
+        _check_limits(remainder.desired)
+        if self._rules and self._is_valid(document.values("desired")):  # else the schema is newer than both
+            schema.check(self._rules, remainder.desired)
+        return remainder
 
     def _is_valid(self, desired: Json) -> bool:
         try:
@@ -108,15 +124,19 @@ class Change:
         if mark is None:
             marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
             return
-        document.patch("desired", self.restored(document, mark), replace=True)
-        held, lost = _held(document, mark), []
+        held, before = layers.held_paths(document, mark), document.values("desired")
+        desired, later = self.restored(document, mark)
+        reported, kept = document.values("reported"), []
         for field in marks.fields_of(mark):
             if field.holder != Holder.ROLLOUT:
-                lost.append(field)
-            elif field not in held:
-                _hand_down(document, mark, field)
-                lost.append(Field(field.path, field.depth, None, Holder.LATER_ROLLOUT))
-        marks.store_fields(mark, lost)
+                kept.append(field)
+            elif field.path not in held:
+                kept.append(Field(field.path, field.depth, None, Holder.LATER_ROLLOUT))
+            elif _is_hidden(path := field.path[: field.depth], before, desired, reported):
+                kept.append(Field(path, field.depth, None, Holder.UNCONFIRMED))
+        document.patch("desired", desired, replace=True)
+        for each, fields in [*later, (mark, kept)]:
+            marks.store_fields(each, fields)
         mark.step, mark.withdrawn = step, True
         mark.ClearField("fetched_ms")
 
@@ -124,23 +144,19 @@ class Change:
 
     def judge(self, document: Document, mark: Mark) -> Verdict:
         """For a device that was given the change."""
-        held = [each.path for each in _held(document, mark)]
+        held = layers.held_paths(document, mark)
         if not held:
-            return _lost(mark) if mark.fields else Verdict(Outcome.UNDONE)
+            return _lost(mark)
         if mark.unchanged:
             return Verdict(Outcome.UNCHANGED)
-        reported, created_ms, plan = document.values("reported"), document.record.created_ms, self.plan
+        if not mark.HasField("fetched_ms"):
+            return Verdict(Outcome.PENDING)
+        reported, fetched_ms = document.values("reported"), document.record.created_ms + mark.fetched_ms
         wrong = [path for path in held if not self._is_reported(reported, path)]
         agreed_ms = 0 if wrong else self._reported_since(document, held)
-        if mark.HasField("fetched_ms"):
-            fetched_ms = created_ms + mark.fetched_ms
-        elif agreed_ms >= created_ms + mark.given_ms:
-            fetched_ms = agreed_ms  # in a way that no node has seen
-        else:
-            return Verdict(Outcome.PENDING)
         if not wrong and (mark.answered or agreed_ms >= fetched_ms):
             return self._soaking(document, max(agreed_ms, fetched_ms))
-        if document.now_ms < fetched_ms + plan.deadline_ms:
+        if document.now_ms < fetched_ms + self.plan.deadline_ms:
             return Verdict(Outcome.TRYING)
         return _failure(reported, wrong if mark.answered else [])
 
@@ -176,94 +192,22 @@ def _failure(reported: Json, wrong: list[Path]) -> Verdict:
 
 
 def _lost(mark: Mark) -> Verdict:
-    fields = marks.fields_of(mark)
+    """For a device on which the rollout holds no field."""
+    fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
+    if not fields:
+        return Verdict(Outcome.UNDONE)
     by = "by hand" if fields[0].holder == Holder.HAND else "by a later rollout"
     paths = ", ".join(patches.where(each.path) for each in fields)
     return Verdict(Outcome.OVERRIDDEN, f"set {by}: {paths[:DETAIL_CHARS_MAX]}")
 
 
-# ---- who holds a field ----
-
-
-def _later(document: Document, mark: Mark) -> list[Mark]:
-    every = list(document.record.marks)
-    return every[every.index(mark) + 1 :]
-
-
-def _held(document: Document, mark: Mark) -> list[Field]:
-    covered = [path for later in _later(document, mark) for path in live_paths(later)]
-    return [
-        each
-        for each in marks.fields_of(mark)
-        if each.holder == Holder.ROLLOUT and not any(marks.overlap(each.path, path) for path in covered)
-    ]
-
-
-def live_paths(mark: Mark) -> list[Path]:
-    """Of the fields that it has neither taken back nor lost to a write by hand."""
-    return [each.path for each in marks.fields_of(mark) if each.holder == Holder.ROLLOUT]
-
-
-def _hand_down(document: Document, mark: Mark, field: Field) -> None:
-    """Gives the predecessor to the next rollout of the field, whose undo must not bring this value back."""
-    for later in _later(document, mark):
-        if field.path in live_paths(later):
-            marks.store_fields(
-                later, [field if it.path == field.path else it for it in marks.fields_of(later)]
-            )
-            return
-
-
-def _takes_default(document: Document, field: Field) -> bool:
-    """Whether nobody but a standing rollout has set or deleted the field."""
-    for mark in reversed(document.record.marks):
-        for each in marks.fields_of(mark):
-            if each.holder != Holder.LATER_ROLLOUT and marks.overlap(each.path, field.path):
-                return each.holder == Holder.ROLLOUT and mark.standing
-    return field.predecessor is None
-
-
-# ---- values ----
+def _is_hidden(path: Path, before: Json, after: Json, reported: Json) -> bool:
+    """Whether desired gets another value at the path, which a plain delta would not show."""
+    value = patches.at(after, path)
+    has_changed = value is not None and not patches.is_identical(patches.at(before, path), value)
+    return has_changed and patches.agrees(value, patches.at(reported, path))
 
 
 def _check_limits(desired: Json) -> None:
     patches.within_size(patches.dumps(desired), "desired", "would have")
     patches.check_count(len(patches.fields(desired)), "desired", "would have")
-
-
-def _predecessor(values: Json, path: Path) -> tuple[int, Any]:
-    """`depth` and `predecessor` of a `Field`."""
-    for depth, name in enumerate(path[:-1], 1):
-        if type(values.get(name)) is not dict:
-            return depth, values.get(name)
-        values = values[name]
-    return len(path), values.get(path[-1])
-
-
-def _has(values: Json, path: Path, value: Any) -> bool:
-    return patches.is_identical(patches.at(values, path), value)
-
-
-def _assign(values: Json, path: Path, value: Any) -> None:
-    """Sets a field, and makes the objects above it. None deletes it, and makes none."""
-    for name in path[:-1]:
-        if type(values.get(name)) is not dict:
-            if value is None:
-                return
-            values[name] = {}
-        values = values[name]
-    if value is None:
-        values.pop(path[-1], None)
-    else:
-        values[path[-1]] = value
-
-
-def _restore(values: Json, field: Field) -> None:
-    """Also removes the objects that were made for the field, unless they have others now."""
-    path = field.path
-    while len(path) > field.depth:
-        _assign(values, path, None)
-        path = path[:-1]
-        if patches.at(values, path) != {}:
-            return
-    _assign(values, path, field.predecessor)

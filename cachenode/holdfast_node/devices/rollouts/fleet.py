@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -11,31 +11,39 @@ from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.store import Store, edited
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import Action, Outcome
+from holdfast._shared.rollouts import RANK_MAX, Action, Outcome
 from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
-from holdfast_node.devices.rollouts.change import Change, Draft, Verdict, live_paths, mark_id
+from holdfast_node.devices.rollouts.change import Change, Draft, Verdict, mark_id
+from holdfast_node.devices.rollouts.ranks import rank_of
 from holdfast_node.devices.rollouts.records import Record, Records
 
 SCAN_KEYS, WRITES_AT_ONCE = 100, 64
 """Other work runs between two scans, and between two groups of writes."""
+PATCH_CHARS: Final = 200
+"""The work on a document grows with the patch. For a longer one, scans and groups have fewer documents."""
 INDEX_BYTES: Final = 4
+
+
+def _scaled(count: int, plan: pb.RolloutPlan) -> int:
+    return max(1, min(count, count * PATCH_CHARS // len(plan.desired)))
 
 
 async def documents(
     store: Store, plan: pb.RolloutPlan, start: bytes = b""
-) -> AsyncIterator[tuple[bytes, Document | None]]:
+) -> AsyncGenerator[tuple[bytes, Document | None], None]:
     """All that the plan can select, with ascending places. None: the key is missing or of another kind."""
+    size = _scaled(SCAN_KEYS, plan)
     if plan.devices:
-        for first in range(int.from_bytes(start), len(plan.devices), SCAN_KEYS):
-            names = plan.devices[first : first + SCAN_KEYS]
+        for first in range(int.from_bytes(start), len(plan.devices), size):
+            names = plan.devices[first : first + size]
             for index, found in enumerate(await _all(_listed(store, name) for name in names), first):
                 yield index.to_bytes(INDEX_BYTES), found
         return
     while True:
-        scan: Any = {"range": {"prefix": plan.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
+        scan: Any = {"range": {"prefix": plan.selection.prefix.encode()}, "limit": size, "from": start}
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
         for item in page.items:
             document = None
@@ -68,7 +76,7 @@ class Fleet:
     def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
         """rules: the schema of the namespace."""
         self.change = Change(record.plan, record.name, record.job["id"], rules)
-        self._store, self._records = store, records
+        self._store, self._records, self.began_ms = store, records, record.job["created_ms"]
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
         self._rivals: dict[int, bool] = {}
 
@@ -96,14 +104,28 @@ class Fleet:
             return change.judge(document, mark)
         if not change.selects(document):
             return None
-        if self._is_active and not (await self.draft(document)).fields:
+        may_refuse = self._is_active and (document.record.marks or change.may_refuse(document))
+        if may_refuse and not (await self.draft(document)).fields:
             return Verdict(Outcome.OVERRIDDEN, "it has values of its own")
         return Verdict(Outcome.WAITING)
+
+    async def candidate(self, document: Document, rank_max: int) -> Verdict | None:
+        """As `verdict`, but None unless the device waits and has at most this rank. It judges nobody."""
+        mark = marks.find(document, self.change.id)
+        if (mark is not None and not mark.withdrawn) or rank_of(document, self.began_ms) > rank_max:
+            return None
+        verdict = await self.verdict(document)
+        if verdict is None or verdict.outcome is not Outcome.WAITING:
+            return None
+        with suppress(RefusedError):  # it is damaged
+            if rank_max > RANK_MAX or not self.change.draft(document).is_unchanged:
+                return verdict
+        return None
 
     async def draft(self, document: Document) -> Draft:
         """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
         for mark in document.record.marks:
-            path = self.change.shared_path(live_paths(mark))
+            path = self.change.shared_path(marks.paths_of(mark))
             if path and mark.id != self.change.id and await self._is_rival(mark):
                 raise overlap_error(mark.name, path, document.device)
         return self.change.draft(document)
@@ -117,14 +139,16 @@ class Fleet:
     async def step(self, step: int, action: Action, devices: list[str]) -> pb.RolloutsStepResponse:
         """A repeat changes nothing, and has the same `given`."""
         response, written = pb.RolloutsStepResponse(), []
-        for first in range(0, len(devices), WRITES_AT_ONCE):
-            part = devices[first : first + WRITES_AT_ONCE]
+        for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
+            part = devices[first : first + size]
             written += await _all(self._write(device, step, action) for device in part)
         for document in written:
-            if document is not None and (verdict := await self.verdict(document)):
+            if document is None:
+                response.given += 1  # an earlier attempt may have written it before it was deleted
+            elif verdict := await self.verdict(document):
                 response.counts[verdict.outcome] += 1
                 mark = marks.find(document, self.change.id)
-                response.given += bool(mark and mark.step == step and not (mark.withdrawn or mark.unchanged))
+                response.given += bool(mark and mark.step == step and not mark.withdrawn)
         return response
 
     async def _write(self, device: str, step: int, action: Action) -> Document | None:

@@ -6,6 +6,9 @@ Invariant: a rollout is created only if no other one of its namespace was create
 from __future__ import annotations
 
 import json
+import secrets
+from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -19,7 +22,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
-from holdfast_node.devices.rollouts import plans
+from holdfast_node.devices.rollouts import plans, ranks
 
 GUARD: Final = ".rollouts"
 """Among the states. No job can have this name."""
@@ -66,6 +69,12 @@ class Record:
         """Whether it may still give its change to a device."""
         return self.state in {"running", "paused", "standing"}
 
+    def set_devices(self, counts: Counter[str], by_rank: Counter[int]) -> None:
+        """Completes a new record. by_rank: the devices whose answers would prove something."""
+        canary = plans.canary_size(self.plan, total := counts.total())
+        cuts = ranks.cuts_of(by_rank, canary)
+        self.job["settings"] |= {"total": total, "counts": dict(counts), "canary": canary, "cuts": cuts}
+
     def message(self) -> pb.Rollout:
         settings, saved = self.job["settings"], self.saved
         found = pb.Rollout(
@@ -78,20 +87,19 @@ class Record:
         return found
 
 
-def new_record(request: pb.RolloutsStartRequest, job_id: str, counts: dict[str, int], now_ms: int) -> Record:
-    """Raises INVALID if it is too large."""
-    total = sum(counts.values())
+def new_record(request: pb.RolloutsStartRequest, now_ms: int) -> Record:
+    """It has no devices until `set_devices`. Raises INVALID if it is too large."""
     settings = {
         "plan": json_format.MessageToDict(request.plan, preserving_proto_field_name=True),
-        "goal": Goal.RUN.value, "total": total, "counts": counts,
-        "canary": plans.canary_size(request.plan, total),
+        "goal": Goal.RUN.value, "request_id": request.request_id,
     }  # fmt: skip
     if (size := len(json.dumps(settings))) > SETTINGS_BYTES_MAX:
         advice = "give the devices a label instead of listing them"
         raise invalid("plan", f"has {size} bytes as JSON, at most {SETTINGS_BYTES_MAX} are allowed: {advice}")
     job = {
-        "namespace": request.namespace, "name": request.name, "kind": KIND, "format": 1, "id": job_id,
-        "generation": 1, "paused": False, "created_ms": now_ms, "settings": settings,
+        "namespace": request.namespace, "name": request.name, "kind": KIND, "format": 1,
+        "id": secrets.token_hex(8), "generation": 1, "paused": False, "created_ms": now_ms,
+        "settings": settings,
     }  # fmt: skip
     return Record(job, request.plan, 0, {})
 
@@ -165,15 +173,19 @@ class Records:
         """As Rollout.problem."""
         if record.state in ENDS or record.state == "paused":
             return ""
+        problem = await self._job_problem(record)
+        if record.is_active:
+            return problem or patches.printable(str(record.saved.get("problem", "")))
+        return problem and f"the change is not taken back yet, so devices can still fetch it: {problem}"
+
+    async def _job_problem(self, record: Record) -> str:
         if record.job.get("paused"):
             return f"its job is paused: run `holdfast job resume {self._namespace}/{record.name}`"
         status, _ = await self._read(STATUSES, record.name)
-        try:
+        with suppress(*_DAMAGED):
             latest = json.loads(status or b"{}")
             if latest.get("generation") == record.job["generation"] and latest.get("problem"):
                 return patches.printable(latest["problem"])
-        except _DAMAGED:
-            pass
         _, is_held = await self._read(LEASES, record.name)
         return "" if is_held else "no worker has taken it yet. If none runs, start `holdfast worker`"
 

@@ -89,29 +89,28 @@ def add(document: Marked, new: Mark) -> None:
         len(marks) >= MARKS_MAX or sum(each.ByteSize() for each in (*marks, new)) > MARKS_BYTES_MAX
     ):
         at = min(range(len(marks)), key=lambda at: (not marks[at].withdrawn, marks[at].standing))
-        for covered in marks[:at]:  # its values stay, so no earlier rollout holds these fields again
-            _lose(covered, paths_of(marks[at]))
+        _lose(marks[:at], paths_of(marks[at]))  # its values stay, so no earlier rollout holds them again
         del marks[at]
     marks.append(new)
 
 
 def take_over(document: Marked, by_hand: Collection[Path]) -> None:
     """Records that these desired fields are set by hand, whether or not their values change."""
-    for mark in document.record.marks:
-        document.must_be_stored |= _lose(mark, by_hand)
+    document.must_be_stored |= _lose(document.record.marks[:], by_hand)
 
 
-def _lose(mark: Mark, paths: Collection[Path]) -> bool:
-    """Returns whether the mark has changed."""
-    before = fields_of(mark)
-    after = [
-        each._replace(predecessor=None, holder=Holder.HAND)
-        if each.holder != Holder.UNCONFIRMED and any(overlap(each.path, path) for path in paths)
-        else each
-        for each in before
-    ]
-    store_fields(mark, after)
-    return after != before
+def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:
+    """Takes the fields from these rollouts, and those that lay below them. Returns whether any had one."""
+    lost, has_changed = list(paths), False
+    for mark in reversed(marks):
+        fields = fields_of(mark)
+        for at, each in enumerate(fields):
+            may_lose = each.holder in (Holder.ROLLOUT, Holder.LATER_ROLLOUT)
+            if may_lose and any(overlap(each.path, path) for path in lost):
+                fields[at], has_changed = each._replace(predecessor=None, holder=Holder.HAND), True
+                lost += [each.path] if each.holder == Holder.ROLLOUT else []
+        store_fields(mark, fields)
+    return has_changed
 
 
 # ---- the device's contacts ----

@@ -1,0 +1,99 @@
+"""The rollouts of a document as layers over its desired section: who holds a field, and what lies below.
+
+Invariant: after any undos, in any order, the section is as if those rollouts had never run.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.marks import Field, Holder, Mark
+from holdfast._shared.documents.patches import Json, Path
+
+
+class Remainder(NamedTuple):
+    """A document without one rollout. later: each later mark, and its fields with their new predecessors."""
+
+    desired: Json
+    later: list[tuple[Mark, list[Field]]]
+
+
+def field_over(values: Json, path: Path) -> Field:
+    """The field of a rollout that sets or deletes this path."""
+    for depth, name in enumerate(path[:-1], 1):
+        if type(values.get(name)) is not dict:
+            return Field(path, depth, values.get(name))
+        values = values[name]
+    return Field(path, len(path), values.get(path[-1]))
+
+
+def laid_over(values: Json, given: dict[Path, Any]) -> Json:
+    """A copy with these values. None deletes a field."""
+    result = patches.merged({}, values)
+    for path, value in given.items():
+        _assign(result, path, value)
+    return result
+
+
+def held_paths(document: Document, mark: Mark) -> list[Path]:
+    """Of the fields that have the rollout's values: not taken back, set by hand or covered by a later one."""
+    covered = [path for later in _later(document, mark) for path in marks.paths_of(later)]
+    return [path for path in marks.paths_of(mark) if not any(marks.overlap(path, it) for it in covered)]
+
+
+def without(document: Document, mark: Mark) -> Remainder:
+    """Lifts the later layers and this one, and then lays the later ones again."""
+    desired, lifted = document.values("desired"), []
+    for layer in [*reversed(_later(document, mark)), mark]:
+        lifted.append((layer, {path: patches.at(desired, path) for path in marks.paths_of(layer)}))
+        for field in marks.fields_of(layer):
+            if field.holder == Holder.ROLLOUT:
+                _restore(desired, field)
+    later = []
+    for layer, given in reversed(lifted[:-1]):
+        fields = marks.fields_of(layer)
+        fields = [field_over(desired, it.path) if it.holder == Holder.ROLLOUT else it for it in fields]
+        later.append((layer, fields))
+        desired = laid_over(desired, given)
+    return Remainder(desired, later)
+
+
+def takes_default(document: Document, field: Field) -> bool:
+    """Whether nobody but a standing rollout has set or deleted the field."""
+    for mark in reversed(document.record.marks):
+        for each in marks.fields_of(mark):
+            if each.holder in (Holder.ROLLOUT, Holder.HAND) and marks.overlap(each.path, field.path):
+                return each.holder == Holder.ROLLOUT and mark.standing
+    return field.predecessor is None
+
+
+def _later(document: Document, mark: Mark) -> list[Mark]:
+    every = document.record.marks[:]
+    return every[every.index(mark) + 1 :]
+
+
+def _assign(values: Json, path: Path, value: Any) -> None:
+    """Sets a field, and makes the objects above it. None deletes it, and makes none."""
+    for name in path[:-1]:
+        if type(values.get(name)) is not dict:
+            if value is None:
+                return
+            values[name] = {}
+        values = values[name]
+    if value is None:
+        values.pop(path[-1], None)
+    else:
+        values[path[-1]] = value
+
+
+def _restore(values: Json, field: Field) -> None:
+    """Also removes the objects that were made for the field, unless they have others now."""
+    path = field.path
+    while len(path) > field.depth:
+        _assign(values, path, None)
+        path = path[:-1]
+        if patches.at(values, path) != {}:
+            return
+    _assign(values, path, field.predecessor)
