@@ -21,7 +21,7 @@ def shipped_broker(folder):
     certificates.client("broker", hosts=(HOST,))
     config = (SHIPPED / "holdfast.conf").read_text().replace("listener 8883", "listener {port} {host}")
     config = config.replace("/etc/mosquitto/certs", "{folder}/certs").replace("/etc/mosquitto", str(SHIPPED))
-    broker = Mosquitto(folder, config + "persistence true\npersistence_location {folder}/\n")
+    broker = Mosquitto(folder, config + "log_dest stderr\npersistence true\npersistence_location {folder}/\n")
     broker.certificates = certificates
     return broker
 
@@ -29,12 +29,14 @@ def shipped_broker(folder):
 class Device:
     """Speaks MQTT 3.1.1, and connects again by itself. name: as in topics."""
 
-    def __init__(self, broker, name, client_id=None, filters=()):
+    def __init__(self, broker, name, client_id=None, filters=(), *, is_persistent=False):
         self.topic = f"$aws/things/{name}/shadow/"
         self.unread = []
         self._arrived, self._subscribed = queue.Queue(), queue.Queue()
         file = broker.certificates.client(name)
-        self.paho = client = paho.Client(paho.CallbackAPIVersion.VERSION2, client_id or name)
+        self.paho = client = paho.Client(
+            paho.CallbackAPIVersion.VERSION2, client_id or name, not is_persistent
+        )
         client.tls_set(file.ca, file.cert, file.key)
         client.reconnect_delay_set(0.1, 0.1)
         wanted = [(each, 1) for each in (self.topic + "+/+", self.topic + "name/+/+/+", *filters)]

@@ -114,7 +114,7 @@ def test_the_sdk_of_aws_gets_updates_and_receives_deltas(broker, devices):
         ("update", {"clientToken": "t", "state": {"reported": {"a": 2}, "desired": {"a": 2}}}, 403),
         ("update", {"clientToken": "t", "state": {"desired": None}}, 403),
         ("delete", {"clientToken": "t"}, 403),
-        ("name/other/get", {"clientToken": "t"}, 404),
+        ("name/other/get", {"clientToken": "t"}, 403),
         ("update", {"clientToken": "t", "state": {"reported": {"a": 2}}, "version": 7}, 409),
         ("update", {"clientToken": "t", "state": {"reported": {"a": "x" * 70_000}}}, 413),
         ("update", {"clientToken": "t", "state": {"reported": {"a": "x" * 200_000}}}, 413),
@@ -151,11 +151,26 @@ def test_repeated_and_late_reports_do_not_overwrite_newer_ones(broker, devices):
     """A token tells a repeat, also if its version has passed. A timestamp tells the order."""
     with Device(broker, "door") as door:
         door.report("1", {"open": False}, version=0)
-        door.report("2", {"open": True}, timestamp=1000.5)
+        door.report("2", {"open": True}, timestamp=2e9 + 0.5)
         assert "code" not in door.report("1", {"open": False}, version=0)
-        assert door.report("3", {"open": False}, timestamp=1000.25)["code"] == 409
+        assert door.report("3", {"open": False}, timestamp=2e9 + 0.25)["code"] == 409
         assert (devices.get("door").reported, devices.get("door").version) == ({"open": True}, 2)
         assert door.next("update/documents", where=lambda body: "previous" in body)["clientToken"] == "2"
+        door.report("3", {"open": False}, timestamp=2e9 + 1)
+        door.report("2", {"open": True}, timestamp=2e9 + 2)  # after a reboot, its tokens start again
+        assert devices.get("door").reported == {"open": True}
+
+
+def test_a_report_may_repeat_the_desired_values(cluster, broker, devices):
+    """AWS's samples answer a delta so. The job's status names a rejection."""
+    devices.update("echo", {"color": "red", "level": 21.3})
+    with Device(broker, "echo") as device:
+        for token, values in (("1", {"level": 21.299999}), ("2", {"color": "blue"})):
+            answer = device.ask(
+                "update", {"state": {"reported": values, "desired": values}, "clientToken": token}
+            )
+    assert (answer["code"], devices.get("echo").delta) == (403, {"color": "red"})
+    eventually(lambda: "update of echo: 403" in str(cluster.run("job show mqtt")), "the status names it")
 
 
 def test_a_report_that_changes_nothing_still_gets_the_delta(broker, devices):
@@ -191,6 +206,25 @@ def test_a_rollout_starts_the_deadline_only_of_devices_that_got_its_change(clust
         assert (devices.get("wave-off").unfetched, devices.get("wave-off").version) == (False, 2)
 
 
+def test_a_persistent_session_does_not_count_as_connected(cluster, broker, devices):
+    """The broker would take the delta. The device gets it when it returns, though it asks for nothing."""
+    with Device(broker, "away", is_persistent=True) as device:
+        device.report("1", {"a": 0})
+    devices.update("away-not", reported={"a": 0})
+    with Device(broker, "away-not") as witness:
+        witness.ask("get")  # the bridge has now read that the other one has left
+        cluster.run("rollout start away a=1 -n fleet --prefix away --canary 100%")
+        eventually(lambda: devices.get("away").desired, "it is written")
+        devices.update("away", {"b": 1})
+        eventually(lambda: devices.get("away-not").desired, "the witness is written")
+        eventually(lambda: not devices.get("away-not").unfetched, "the witness has fetched it")
+        witness.ask("get")
+    assert devices.get("away").unfetched
+    with Device(broker, "away", is_persistent=True) as device:
+        assert device.next("update/delta")["state"] == {"a": 1, "b": 1}
+        eventually(lambda: not devices.get("away").unfetched, "it has fetched the change")
+
+
 def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, devices):
     """Requests wait at the broker, and a flood loses its oldest. A retained request is not repeated."""
     with Device(broker, "lamp") as lamp, Device(broker, "flood") as flood:
@@ -218,7 +252,7 @@ def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
     with Device(broker, "switch") as switch:
         cluster.run("job pause mqtt")
         devices.update("switch", {"on": True, "level": 1})
-        cluster.run(f"{CREATE} --allow desired,delete --replace")
+        cluster.run(f"{CREATE} --allow desired,delete,named --replace")
         cluster.run("job resume mqtt")
         assert switch.next("update/delta")["state"] == {"on": True, "level": 1}
         devices.set_schema({"properties": {"limited": {"maximum": 1}}})
@@ -231,6 +265,10 @@ def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
         assert devices.get("switch").desired == {"on": True}
         assert switch.ask("delete", {"clientToken": "d"})["version"] == 3
         assert devices.get("switch") is None
+        devices.update("switch/net", {"mtu": 1400})
+        assert switch.next("name/net/update/delta")["state"] == {"mtu": 1400}
+        switch.ask("name/net/update", {"state": {"reported": {"mtu": 1400}}, "clientToken": "n"})
+        assert devices.get("switch/net").delta == {}
 
 
 def test_create_refuses_what_cannot_work(cluster):

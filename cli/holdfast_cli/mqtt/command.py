@@ -16,7 +16,7 @@ $ holdfast mqtt create -n fleet
 # With `holdfast dev`, and for firmware that also writes its own settings
 $ holdfast mqtt create -n fleet --to mqtt://127.0.0.1:1883 --allow desired
 """
-RIGHTS = ("desired", "delete")
+RIGHTS = ("desired", "delete", "named")
 
 
 def register(root: click.Group) -> None:
@@ -28,7 +28,7 @@ def register(root: click.Group) -> None:
 def _rights(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> list[str]:
     words = {word.strip() for each in given for word in each.split(",")}
     if unknown := words - set(RIGHTS):
-        raise click.BadParameter(f"{min(unknown)[:80]!r} is neither {' nor '.join(RIGHTS)}")
+        raise click.BadParameter(f"{min(unknown)[:80]!r} is none of {', '.join(RIGHTS)}")
     return sorted(words)
 
 
@@ -39,8 +39,8 @@ def _rights(_ctx: click.Context, _parameter: click.Parameter, given: tuple[str, 
     help="Topics are PREFIX/DEVICE/shadow/... Put a $ in single quotes.",
 )  # fmt: skip
 @click.option(
-    "--allow", metavar="desired,delete", multiple=True, callback=_rights,
-    help="Let devices also write `desired`, or delete their documents.",
+    "--allow", metavar="desired,delete,named", multiple=True, callback=_rights,
+    help="Let devices also write `desired`, delete their documents, or use named shadows.",
 )  # fmt: skip
 @click.option("--replace", is_flag=True, help="If the job exists, give it these options.")
 @cluster_options

@@ -23,6 +23,8 @@ listener {port} {host}
 allow_anonymous true
 set_tcp_nodelay true
 max_queued_messages 100000
+log_dest stderr
+log_dest topic
 persistence true
 persistence_location {folder}/
 """

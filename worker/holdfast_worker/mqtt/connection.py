@@ -9,7 +9,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import socket
 import ssl
@@ -69,13 +68,17 @@ class Connection:
         self._answer: asyncio.Future[Any] = self._loop.create_future()
         self._arrived: deque[Message] = deque()
         self._unsent: deque[tuple[str, bytes, asyncio.Future[bool]]] = deque()
-        self._sent: dict[int, tuple[str, asyncio.Future[bool]]] = {}
+        self._optional: deque[tuple[str, bytes]] = deque(maxlen=UNACKNOWLEDGED_MAX)
+        self._sent: dict[int, tuple[str, asyncio.Future[bool] | None]] = {}
         self._sent_max, self._bytes_max = 0, PACKET_BYTES_MAX
 
     # ---- start and end: they raise RetryError ----
 
-    async def open(self, filters: list[str], receive: Callable[[Message], None]) -> None:
-        """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time."""
+    async def open(self, filters: list[str], hints: str, receive: Callable[[Message], None]) -> None:
+        """Connects and subscribes. `receive` gets each message, and must pass it to `acknowledge` in time.
+
+        hints: a further topic, which the broker may refuse and keeps nothing of.
+        """
         self._receive = receive
         client: Any = self._paho  # its types forbid callbacks that return something
         connecting = self._loop.run_in_executor(None, self._connect)
@@ -96,9 +99,9 @@ class Connection:
         self._answer = self._loop.create_future()
         # A retained request would take effect again at each start.
         options = SubscribeOptions(qos=1, retainHandling=SubscribeOptions.RETAIN_DO_NOT_SEND)
-        client.subscribe([(each, options) for each in filters])
+        client.subscribe([(each, options) for each in filters] + [(hints, SubscribeOptions(qos=0))])
         await self.expect(self._answer, "does not answer a subscription")
-        for each, code in zip(filters, self._answer.result(), strict=True):
+        for each, code in zip(filters, self._answer.result()[:-1], strict=True):
             if code.value != 1:
                 raise self._error(f"refuses the subscription to {each} with QoS 1: {code}")
 
@@ -113,7 +116,7 @@ class Connection:
         if broker.user:
             client.username_pw_set(broker.user, broker.password or None)
         client.max_inflight_messages = 0  # the broker's limit is known only later
-        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
+        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # Paho has no types here
         wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
         wishes.MaximumPacketSize = PACKET_BYTES_MAX
         client.connect(broker.host, broker.port, ANSWER_S, clean_start=False, properties=wishes)
@@ -154,7 +157,9 @@ class Connection:
 
     def _on_connect(self, _client: object, _data: object, flags: Any, code: Any, limits: Any) -> None:
         if code.is_failure:
-            self._fail(f"refuses the connection: {code}. Check the destination's user and its secret")
+            is_old = code == "Unsupported protocol version"
+            advice = "The bridge needs MQTT 5" if is_old else "Check the destination's user and its secret"
+            self._fail(f"refuses the connection: {code}. {advice}")
             return
         self.has_session = flags.session_present
         self._sent_max = min(UNACKNOWLEDGED_MAX, getattr(limits, "ReceiveMaximum", UNACKNOWLEDGED_MAX))
@@ -165,9 +170,10 @@ class Connection:
         if flags.is_disconnect_packet_from_server or code == "Keep alive timeout":
             self._fail(f"has ended the connection: {code}")
         elif self._sent_max:
-            self._fail("has closed the connection: it has stopped, or another client has the bridge's id")
+            self._fail("has closed the connection: it has stopped, or another bridge has the same user")
         else:
-            self._fail("has closed the connection at once: check mqtt:// or mqtts://, and the certificate")
+            advice = "check mqtt:// or mqtts://, the certificate, and that it speaks MQTT 5"
+            self._fail(f"has closed the connection at once: {advice}")
 
     # ---- receiving ----
 
@@ -217,22 +223,26 @@ class Connection:
             self._send()
         return taken
 
-    def publish_unsure(self, topic: str, payload: bytes) -> None:
-        """Sends with QoS 0, which takes no turn from other messages."""
-        self._paho.publish(topic, payload)
+    def publish_if_idle(self, topic: str, payload: bytes) -> None:
+        """Sends when no other message waits. Of too many such, the oldest are dropped."""
+        if len(topic.encode()) + len(payload) + HEADER_BYTES <= self._bytes_max:
+            self._optional.append((topic, payload))
+            self._send()
 
     def _send(self) -> None:
         while self._unsent and len(self._sent) < self._sent_max:
             topic, payload, taken = self._unsent.popleft()
             self._sent[self._paho.publish(topic, payload, qos=1).mid] = topic, taken
+        # The broker's acknowledgements queue behind a flood, so half of its window stays free.
+        while self._optional and 2 * len(self._sent) < self._sent_max:
+            topic, payload = self._optional.popleft()
+            self._sent[self._paho.publish(topic, payload, qos=1).mid] = topic, None
 
     def _on_publish(self, _client: object, _data: object, number: int, code: Any, _more: object) -> None:
-        if number not in self._sent:
-            return
         topic, taken = self._sent.pop(number)
         if code.is_failure:
             self._fail(f"refuses a message to {topic[:200]}: {code}. Check the rights of the bridge's user")
             return
-        with contextlib.suppress(asyncio.InvalidStateError):  # its task was cancelled
+        if taken is not None and not taken.cancelled():
             taken.set_result(code != "No matching subscribers")
         self._send()

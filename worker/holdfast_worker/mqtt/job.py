@@ -9,7 +9,9 @@ from typing import Final
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.destinations import Broker
-from holdfast_worker.mqtt.connection import Connection
+from holdfast_worker.mqtt.actions import Actions
+from holdfast_worker.mqtt.connection import Connection, Message
+from holdfast_worker.mqtt.fetches import LOG_TOPIC, Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.requests import Requests
 from holdfast_worker.mqtt.topics import NOBODY, Settings
@@ -26,54 +28,68 @@ REPORT_S: Final = 0.5
 
 async def work(run: Run) -> None:
     """See run.py."""
-    assert isinstance(run.destination, Broker), "kinds.py says so"
-    settings = run.settings(Settings)
     await run.client.devices.get_schema()  # fails unless the namespace can have devices
-    # With this id in each call, the broker disconnects an earlier holder and hands over its requests.
-    connection = Connection(run.destination, f"holdfast{run.job.id[:15]}")
-    notices = Notices(run.client, settings, connection)
     try:
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(notices.until_watching(), WATCH_S)
-        run.check_held()
-        async with asyncio.TaskGroup() as tasks:
-            requests = Requests(run, settings, connection, notices, tasks)
-            try:
-                await _serve(run, settings, connection, notices, requests, tasks)
-            finally:
-                connection.close()  # no request may arrive while the tasks end
+        await _Bridge(run).serve()
     except* RetryError:
         with contextlib.suppress(HoldfastError, RetryError):
             if run.state.get("broker") == "connected":
                 await run.save({"broker": "lost"})
         raise
-    finally:
-        await notices.close()
 
 
-async def _serve(
-    run: Run,
-    settings: Settings,
-    connection: Connection,
-    notices: Notices,
-    requests: Requests,
-    tasks: asyncio.TaskGroup,
-) -> None:
-    await connection.open(settings.filters(), requests.receive)
-    tasks.create_task(connection.keep())
-    # Mosquitto accepts any subscription, and then withholds what the user may not read.
-    connection.publish(settings.topic(NOBODY, "get"), b"")
-    await connection.expect(
-        requests.has_received,
-        f"delivers nothing below {settings.prefix}/: check the rights of the bridge's user",
-    )
-    was_lost = bool(run.state) and (run.state.get("broker") == "lost" or not connection.has_session)
-    tasks.create_task(notices.follow())
-    tasks.create_task(notices.record_fetches())
-    tasks.create_task(notices.fill_gaps(RESEND_AFTER_S if was_lost else ()))
-    await run.save({"broker": "connected"})
-    while True:
-        doing = "sending deltas again" if notices.is_resending else "connected"
-        rejected = f", {requests.rejected} of {run.items} requests rejected" * bool(requests.rejected)
-        run.report(doing=doing + rejected)
-        await asyncio.sleep(REPORT_S)
+class _Bridge:
+    """The parts of one call of `work`."""
+
+    def __init__(self, run: Run) -> None:
+        assert isinstance(run.destination, Broker), "kinds.py says so"
+        self._run, self._settings, self._tasks = run, run.settings(Settings), asyncio.TaskGroup()
+        # With this id in each call, the broker disconnects an earlier holder and hands over its requests.
+        self._connection = Connection(run.destination, f"holdfast{run.job.id[:15]}")
+        self._fetches = Fetches(run.client, self._settings)
+        self._notices = Notices(run.client, self._settings, self._connection, self._fetches)
+        actions = Actions(run, self._settings, self._notices)
+        self._requests = Requests(run, self._settings, self._connection, actions, self._tasks)
+
+    async def serve(self) -> None:
+        try:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._notices.until_watching(), WATCH_S)
+            self._run.check_held()
+            async with self._tasks:
+                try:
+                    await self._start()
+                    await self._keep_reporting()
+                finally:
+                    self._connection.close()  # no request may arrive while the tasks end
+        finally:
+            await self._notices.close()
+
+    def _receive(self, message: Message) -> None:
+        if message.topic == LOG_TOPIC:
+            self._fetches.read_log(message.payload)
+            self._connection.acknowledge(message)
+        else:
+            self._requests.receive(message)
+
+    async def _start(self) -> None:
+        run, connection, prefix = self._run, self._connection, self._settings.prefix
+        await connection.open(self._settings.filters(), LOG_TOPIC, self._receive)
+        self._tasks.create_task(connection.keep())
+        # Mosquitto accepts any subscription, and then withholds what the user may not read.
+        connection.publish(f"{prefix}/{NOBODY}/shadow/get", b"")
+        await connection.expect(
+            self._requests.has_received,
+            f"delivers nothing below {prefix}/: check the rights of the bridge's user",
+        )
+        was_lost = bool(run.state) and (run.state.get("broker") == "lost" or not connection.has_session)
+        self._tasks.create_task(self._notices.follow())
+        self._tasks.create_task(self._notices.fill_gaps(RESEND_AFTER_S if was_lost else ()))
+        self._tasks.create_task(self._fetches.run(self._notices.resend))
+        await run.save({"broker": "connected"})
+
+    async def _keep_reporting(self) -> None:
+        while True:
+            doing = "sending deltas again" if self._notices.is_resending else "connected"
+            self._run.report(doing=", ".join(filter(None, (doing, self._requests.rejections()))))
+            await asyncio.sleep(REPORT_S)

@@ -16,8 +16,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from holdfast import Client, Event, EventKind, Watch
 from holdfast._shared import retry
@@ -30,8 +29,8 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.connection import Connection
-from holdfast_worker.mqtt.topics import Settings, spelling
-from holdfast_worker.records import now_ms
+from holdfast_worker.mqtt.fetches import Fetches
+from holdfast_worker.mqtt.topics import Settings
 
 BACKLOG_MAX: Final = 1000
 """Of messages that the broker has not taken. Beyond it the watch waits."""
@@ -40,16 +39,16 @@ READS_AT_ONCE: Final = 16
 PAGE_S: Final = 60.0
 PAUSE_S: Final = 5.0
 POLL_S: Final = 0.02
-PRESENT_MS: Final = 3600_000
-"""A broker also takes messages for a device that is off. One that was heard within this time counts as on."""
 
 log = logging.getLogger(__name__)
 
 
-async def read(client: Client, device: str, *, fetch: bool = False) -> pb.DeviceDocument | None:
-    """The document with the times of its fields. Raises HoldfastError."""
-    found = await client.devices._call("Get", pb.DevicesGetRequest(device=device, fetch=fetch), None)
-    return found.document if found.HasField("document") else None
+class _Request(NamedTuple):
+    """One of a device. version: of the document before it. told: as from `Notices.expect`."""
+
+    token: str | None
+    version: int
+    told: asyncio.Future[None]
 
 
 class Notices:
@@ -59,14 +58,12 @@ class Notices:
         is_resending: some devices may not have their deltas yet.
     """
 
-    def __init__(self, client: Client, settings: Settings, connection: Connection) -> None:
-        self._client, self._settings, self._connection = client, settings, connection
+    def __init__(self, client: Client, settings: Settings, connection: Connection, fetches: Fetches) -> None:
+        self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
         self._watch = self._open()
         self._has_gap = asyncio.Event()
-        self._requests: OrderedDict[tuple[str, int], str | None] = OrderedDict()
+        self._requests: OrderedDict[tuple[str, int], _Request] = OrderedDict()
         self._being_read: set[str] = set()
-        self._fetched: set[str] = set()
-        self._has_fetched = asyncio.Event()
         self.is_resending = True
 
     def _open(self) -> Watch:
@@ -82,19 +79,23 @@ class Notices:
 
     # ---- changes ----
 
-    def expect(self, device: str, request_id: str, token: str | None) -> None:
-        """The change by this request of a device gets its token, and its `accepted` comes from elsewhere."""
-        self._remember(device, receipt_id(request_id), token)
+    def expect(self, device: str, request_id: str, token: str | None, version: int) -> asyncio.Future[None]:
+        """The change by this request of a device gets its token, and its `accepted` comes from elsewhere.
+
+        version: of the document before it. The result is done when the change has been published.
+        """
+        return self._remember((device, receipt_id(request_id)), token, version)
 
     def expect_deletion(self, device: str, version: int) -> None:
         """As `expect`."""
-        self._remember(device, -version, None)
+        self._remember((device, -version), None, version)
 
-    def _remember(self, device: str, number: int, token: str | None) -> None:
-        self._requests[device, number] = token
-        self._requests.move_to_end((device, number))
+    def _remember(self, key: tuple[str, int], token: str | None, version: int) -> asyncio.Future[None]:
+        self._requests[key] = request = _Request(token, version, asyncio.get_running_loop().create_future())
+        self._requests.move_to_end(key)
         if len(self._requests) > REQUESTS_KEPT:
             self._requests.popitem(last=False)
+        return request.told
 
     async def follow(self) -> None:
         """Runs until it is cancelled. Raises HoldfastError."""
@@ -130,13 +131,12 @@ class Notices:
             after = Document(device, value := event.value or b"", event.revision, 0)
             if value == ending_with(value, event.revision):
                 return self._tell_update(before, after)
-            await self.resend(device)  # it is a copy, whose version only a node can tell
-            return None
+            return await self.resend(device)  # it is a copy, whose version only a node can tell
         if event.kind is EventKind.TOUCHED:
             return None
         self._being_read.discard(device)
         version = before.record.version if before else 0
-        if self._requests.pop((device, -version), "absent") is None:
+        if self._requests.pop((device, -version), None):
             return None
         return self._publish(device, "delete/accepted", {"version": version} if version else {})
 
@@ -151,61 +151,60 @@ class Notices:
             return None  # only its labels, or the time of the last contact
         self._being_read.discard(device)
         receipt = record.receipts[-1] if record.receipts else None
-        request = (device, receipt.id if receipt and receipt.answer == after.key_revision + 1 else 0)
-        token, current = self._requests.get(request), after.message(with_fields=True)
+        is_fresh = receipt is not None and receipt.answer == after.key_revision + 1
+        request = self._requests.get((device, receipt.id)) if receipt and is_fresh else None
+        token, current = request.token if request else None, after.message(with_fields=True)
+        if request is None and self._fetches.must_wait(current):
+            return None
         # The delta first: some firmware drops it if another message has had its version.
-        self._publish_delta(current, token)
+        self.publish_delta(current, token)
         body = {"previous": shadows.snapshot(before.message(with_fields=True))} if before else {}
         body["current"] = shadows.snapshot(current)
         last = self._publish(device, "update/documents", body, token)
-        if request in self._requests:
+        if request is not None:
+            if current.version > request.version and not request.told.done():
+                request.told.set_result(None)
             return last
         state = patches.difference(body["previous"]["state"] if before else {}, body["current"]["state"])
         return self._publish(device, "update/accepted", shadows.accepted(state, current.version))
 
-    def _publish_delta(self, document: pb.DeviceDocument, token: str | None = None) -> bool:
+    def publish_delta(self, document: pb.DeviceDocument, token: str | None = None) -> bool:
         """Returns whether there is one."""
         if (body := shadows.delta(document)) is None:
             return False
-        taken = self._publish(document.device, "update/delta", body, token)
-        if document.unfetched and document.heard_ms > now_ms() - PRESENT_MS:
-            taken.add_done_callback(partial(self._note_fetch, document.device))
+        self._fetches.note_delta(document, self._publish(document.device, "update/delta", body, token))
         return True
 
     def _publish(
         self, device: str, action: str, body: Json, token: str | None = None
     ) -> asyncio.Future[bool]:
-        topic = self._settings.topic(spelling(device), action)
-        return self._connection.publish(topic, shadows.encoded(body, token))
-
-    # ---- rollouts ----
-
-    def _note_fetch(self, device: str, taken: asyncio.Future[bool]) -> None:
-        if not taken.cancelled() and taken.result():
-            self._fetched.add(device)
-            self._has_fetched.set()
-
-    async def record_fetches(self) -> None:
-        """Starts the deadlines of devices that were sent the change of a rollout. It never returns."""
-        while True:
-            await self._has_fetched.wait()
-            self._has_fetched.clear()
-            while names := [self._fetched.pop() for _ in range(min(READS_AT_ONCE, len(self._fetched)))]:
-                with suppress(HoldfastError):  # the device stays pending until its next request
-                    await asyncio.gather(*(read(self._client, name, fetch=True) for name in names))
+        return self._connection.publish(self._settings.topic(device, action), shadows.encoded(body, token))
 
     # ---- gaps ----
 
-    async def resend(self, device: str, token: str | None = None) -> None:
-        """Sends the device's delta and document again, if it has a delta. Raises HoldfastError."""
+    async def resend(
+        self, device: str, token: str | None = None, *, was_asked: bool = False
+    ) -> asyncio.Future[bool] | None:
+        """Sends the device's delta and document again, if it has a delta. Raises HoldfastError.
+
+        was_asked: by a request of the device. Returns the last message that it has published.
+        """
         self._being_read.add(device)
         try:
-            document = await read(self._client, device)
+            found = await self._client.devices._call("Get", pb.DevicesGetRequest(device=device), None)
             is_latest = device in self._being_read
         finally:
             self._being_read.discard(device)
-        if document is not None and is_latest and self._publish_delta(document, token):
-            await self._publish(device, "update/documents", {"current": shadows.snapshot(document)}, token)
+        if not found.HasField("document") or not is_latest:
+            return None
+        document = found.document
+        if (self._fetches.must_wait(document) and not was_asked) or not self.publish_delta(document, token):
+            return None
+        return self._publish(device, "update/documents", {"current": shadows.snapshot(document)}, token)
+
+    async def _resend_some(self, devices: list[str]) -> None:
+        for last in filter(None, await asyncio.gather(*map(self.resend, devices))):
+            await last
 
     async def fill_gaps(self, again_after_s: Sequence[float]) -> None:
         """Resends all deltas now, after each of these pauses, and whenever the watch has fallen behind."""
@@ -225,9 +224,9 @@ class Notices:
                 async for device in self._client.devices.list(differs=True, timeout_s=PAGE_S):
                     names.append(device.name)
                     if len(names) == READS_AT_ONCE:
-                        await asyncio.gather(*map(self.resend, names))
+                        await self._resend_some(names)
                         names.clear()
-                await asyncio.gather(*map(self.resend, names))
+                await self._resend_some(names)
             except HoldfastError as problem:
                 if not retry.may_pass(problem.reason):
                     raise

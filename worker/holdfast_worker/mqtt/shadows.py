@@ -1,7 +1,8 @@
-"""The payloads of AWS's classic shadows: reads requests, and builds answers. Their times are in seconds."""
+"""The payloads of AWS's shadows: reads requests, and builds answers. Their times are in seconds."""
 
 from __future__ import annotations
 
+import hashlib
 import re
 import time
 from collections.abc import Callable
@@ -16,6 +17,8 @@ from holdfast.v1.devices_pb2 import DeviceDocument, DeviceSection
 PAYLOAD_BYTES_MAX: Final = 128 << 10
 TOKEN_BYTES_MAX: Final = 64
 SECTIONS: Final = ("desired", "reported")
+TIMESTAMPS: Final = (1e9, 1e16)
+"""Unix times, in seconds or finer. A lower number is an uptime or an unset clock, which start again."""
 TOO_LARGE: Final = "The payload exceeds the maximum size allowed"
 _TOKEN: Final = re.compile(rb'"clientToken"\s{0,8}:\s{0,8}"([ !#-\[\]-~]{1,64})"')
 
@@ -44,6 +47,13 @@ class Request:
     sequence: int = 0
     since: str = ""
 
+    @property
+    def identity(self) -> str:
+        """The same for each repeat. Empty: it has no token. Much firmware uses a token more than once."""
+        if not self.token:
+            return ""
+        return hashlib.sha256(f"{self.version} {self.sequence} {self.token}".encode()).hexdigest()[:32]
+
 
 def guess_token(payload: bytes) -> str | None:
     """For the answer to a payload that is not parsed, or cannot be."""
@@ -53,7 +63,7 @@ def guess_token(payload: bytes) -> str | None:
 
 def request_of(action: str, payload: bytes) -> Request:
     """Raises Rejected."""
-    body = _body_of(payload) if payload.strip() or action == "update" else {}
+    body = _deletion_of(payload) if action == "delete" else _body_of(payload, is_optional=action != "update")
     request = Request(body.get("clientToken"), version=body.get("version"), since=body.get("since") or "")
     token, version = request.token, request.version
     if token is not None and (type(token) is not str or len(token.encode()) > TOKEN_BYTES_MAX):
@@ -61,8 +71,9 @@ def request_of(action: str, payload: bytes) -> Request:
     if version is not None and (type(version) is not int or not 0 <= version < 1 << 32):
         raise Rejected(400, "Invalid version", "it must be a whole number from 0 to 2^32 - 1")
     # AWS ignores a timestamp, so no form of it is an error.
-    if type(timestamp := body.get("timestamp")) in {int, float} and 0 < body["timestamp"] < 1e16:
-        request.sequence = round(1000 * timestamp)  # type: ignore[operator]
+    timestamp = body.get("timestamp")
+    if isinstance(timestamp, int | float) and TIMESTAMPS[0] <= timestamp < TIMESTAMPS[1]:
+        request.sequence = round(1000 * timestamp)
     if action == "update":
         request.state = _state_of(body)
     elif action == "sync":
@@ -77,7 +88,17 @@ def request_of(action: str, payload: bytes) -> Request:
     return request
 
 
-def _body_of(payload: bytes) -> Json:
+def _deletion_of(payload: bytes) -> Json:
+    """AWS ignores its content, but for the token."""
+    try:
+        return {"clientToken": _body_of(payload, is_optional=True).get("clientToken")}
+    except Rejected:
+        return {}
+
+
+def _body_of(payload: bytes, *, is_optional: bool) -> Json:
+    if is_optional and not payload.strip():
+        return {}
     try:
         return patches.parsed(payload.decode(), "payload")
     except UnicodeDecodeError:
@@ -89,7 +110,9 @@ def _body_of(payload: bytes) -> Json:
 def _state_of(body: Json) -> dict[str, Json | None]:
     if "state" not in body:
         raise Rejected(400, "Missing required node: state")
-    if not isinstance(state := body["state"], dict):
+    if (state := body["state"]) is None:
+        return dict.fromkeys(SECTIONS)
+    if not isinstance(state, dict):
         raise Rejected(400, "State node must be an object")
     for name, patch in state.items():
         if name not in SECTIONS:
@@ -97,6 +120,15 @@ def _state_of(body: Json) -> dict[str, Json | None]:
         if not isinstance(patch, dict | None):
             raise Rejected(400, f"{name.title()} node must be an object")
     return state
+
+
+def is_echo(patch: Json | None, document: DeviceDocument) -> bool:
+    """Whether a patch of `desired` only repeats values that the document has."""
+    desired = patches.loads(document.desired.json or "{}")
+    return patch is not None and all(
+        (wanted := patches.at(desired, path)) is not None and patches.agrees(wanted, value)
+        for path, value in patches.fields(patch).items()
+    )
 
 
 # ---- answers ----

@@ -1,4 +1,6 @@
-"""The settings of a bridge, and its topics: PREFIX/DEVICE/shadow/ACTION, as for AWS's classic shadows.
+"""The settings of a bridge, and its topics: PREFIX/DEVICE/shadow/ACTION, as for AWS's shadows.
+
+A named shadow, PREFIX/THING/shadow/name/SHADOW/ACTION, is the device THING/SHADOW.
 
 Invariant: a device has one spelling in topics, so a broker's rule for that spelling protects it.
 """
@@ -20,6 +22,7 @@ NOBODY: Final = "%"
 # What has a meaning in topics, and the characters for which a broker may close the connection.
 _NONCHARACTERS: Final = "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
 _SPECIAL: Final = re.compile(f"[%/+#\0-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
+_NAMED: Final = re.compile(r"([^/]+)/([A-Za-z0-9:_$-]{1,64})")
 
 
 def spelling(device: str) -> str:
@@ -41,7 +44,7 @@ class Address(NamedTuple):
 
     @property
     def device(self) -> str:
-        return unquote(self.level)
+        return unquote(self.level) + ("" if self.shadow is None else f"/{self.shadow}")
 
 
 @dataclass(frozen=True)
@@ -53,7 +56,7 @@ class Settings:
     """
 
     prefix: str = DEFAULT_PREFIX
-    allow: tuple[Literal["desired", "delete"], ...] = ()
+    allow: tuple[Literal["desired", "delete", "named"], ...] = ()
 
     def __post_init__(self) -> None:
         levels = self.prefix.split("/")
@@ -71,12 +74,24 @@ class Settings:
         if (size := len(self.prefix.encode())) > PREFIX_BYTES_MAX:
             raise ValueError(f"the prefix has {size} bytes, at most {PREFIX_BYTES_MAX} are allowed")
 
-    def topic(self, level: str, action: str) -> str:
-        return f"{self.prefix}/{level}/shadow/{action}"
+    def thing_of(self, device: str) -> str:
+        """The name under which the broker knows the device."""
+        named = _NAMED.fullmatch(device) if "named" in self.allow else None
+        return named[1] if named else device
+
+    def topic(self, device: str, action: str) -> str:
+        thing = self.thing_of(device)
+        shadow = "shadow" if thing == device else "shadow/name" + device.removeprefix(thing)
+        return f"{self.prefix}/{spelling(thing)}/{shadow}/{action}"
+
+    def is_spelled(self, address: Address) -> bool:
+        """Whether it is the one address of its device."""
+        thing = self.thing_of(address.device)
+        return spelling(thing) == address.level and (thing == address.device) == (address.shadow is None)
 
     def filters(self) -> list[str]:
-        """For all requests. Those to named shadows are taken too, so that they get an answer."""
-        return [self.topic("+", named + action) for named in ("", "name/+/") for action in ACTIONS]
+        """For all requests. Those that are not allowed are taken too, so that they get an answer."""
+        return [f"{self.prefix}/+/shadow/{named}{action}" for named in ("", "name/+/") for action in ACTIONS]
 
     def address_of(self, topic: str) -> Address | None:
         """None: it is no request. The session at the broker may have subscriptions of an earlier prefix."""

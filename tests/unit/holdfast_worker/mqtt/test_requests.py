@@ -9,8 +9,9 @@ import pytest
 from holdfast.devices import Devices
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeClient
-from holdfast_worker.mqtt import requests
+from holdfast_worker.mqtt import actions, requests
 from holdfast_worker.mqtt.connection import Message
+from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.records import Job
@@ -24,8 +25,9 @@ class Recorder:
         self.events = []
 
     def publish(self, topic, payload):
-        self.events.append(json.loads(payload).get("code", "accepted"))
-        return asyncio.sleep(0)
+        self.events.append(json.loads(payload).get("code", topic.rpartition("/")[2]))
+        (taken := asyncio.Future()).set_result(True)
+        return taken
 
     def acknowledge(self, _):
         self.events.append("acknowledged")
@@ -33,16 +35,18 @@ class Recorder:
 
 async def report(client, recorder, **fields):
     run, settings = Run(Job(namespace="default", name="mqtt", kind="mqtt"), client, **fields), Settings()
-    notices = Notices(client, settings, recorder)
+    notices = Notices(client, settings, recorder, Fetches(client, settings))
     async with asyncio.TaskGroup() as tasks:
         message = Message(settings.topic("d", "update"), b'{"state": {"reported": {"a": 1}}}', 1)
-        requests.Requests(run, settings, recorder, notices, tasks).receive(message)
+        requests.Requests(run, settings, recorder, actions.Actions(run, settings, notices), tasks).receive(
+            message
+        )
 
 
 @pytest.mark.parametrize(("patience_s", "answer"), [(45, "accepted"), (0, 500)])
 def test_a_request_waits_for_the_cluster(monkeypatch, patience_s, answer):
     """It is acknowledged after its answer, which tells whether it was stored."""
-    monkeypatch.setattr(requests, "PAUSE_S", 0)
+    monkeypatch.setattr(actions, "PAUSE_S", 0)
     monkeypatch.setattr(requests, "PATIENCE_S", patience_s)
 
     async def scenario():
@@ -51,6 +55,19 @@ def test_a_request_waits_for_the_cluster(monkeypatch, patience_s, answer):
             await report(client, recorder := Recorder())
             assert recorder.events == [answer, "acknowledged"]
             assert (await client.devices.get("d") is not None) == (answer == "accepted")
+
+    asyncio.run(scenario())
+
+
+def test_the_delta_comes_before_the_answer_even_if_the_watch_is_behind(monkeypatch):
+    """AWS's older SDKs drop a delta whose version they have seen in an answer."""
+    monkeypatch.setattr(actions, "NOTICE_S", 0)
+
+    async def scenario():
+        async with FakeClient() as client:
+            await client.devices.update("d", {"b": 1})
+            await report(client, recorder := Recorder())
+            assert recorder.events == ["delta", "accepted", "acknowledged"]
 
     asyncio.run(scenario())
 

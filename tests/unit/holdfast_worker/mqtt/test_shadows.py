@@ -18,7 +18,7 @@ from holdfast_worker.mqtt import shadows
         (b'{"version": ' + b"9" * 5000 + b"}", 400, "Invalid JSON"),
         ('{"state": {}}'.encode("utf-16"), 415, "Unsupported"),
         (b'{"reported": {}}', 400, "Missing required node: state"),
-        (b'{"state": null}', 400, "State node must be an object"),
+        (b'{"state": []}', 400, "State node must be an object"),
         (b'{"state": {"reported": [1]}}', 400, "Reported node must be an object"),
         (b'{"state": {"labels": {}}}', 400, "State contains an invalid node"),
         (b'{"state": {}, "version": true}', 400, "Invalid version"),
@@ -33,6 +33,14 @@ def test_a_bad_update_gets_the_rejection_of_aws(payload, code, message):
     with pytest.raises(shadows.Rejected, match=message) as raised:
         shadows.request_of("update", payload)
     assert raised.value.body["code"] == code
+
+
+def test_what_aws_accepts_is_accepted():
+    """A deletion with any content, a state of null, and an uptime as timestamp, which must order nothing."""
+    assert shadows.request_of("delete", b"now").token is None
+    assert shadows.request_of("delete", b'{"clientToken": "t", "version": "x"}').token == "t"
+    assert shadows.request_of("update", b'{"state": null}').state == {"desired": None, "reported": None}
+    assert shadows.request_of("update", b'{"state": {}, "timestamp": 86400000}').sequence == 0
 
 
 def test_metadata_has_the_shape_of_the_state():
