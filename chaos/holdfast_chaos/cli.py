@@ -414,8 +414,8 @@ def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
 
 
 @root.command("rollout")
-@click.option("--bad", type=click.IntRange(500), default=10_000, show_default=True, help="Its devices.")
-@click.option("--good", type=click.IntRange(100), default=100_000, show_default=True, help="Its devices.")
+@click.option("--bad", type=click.IntRange(500), default=10_000, show_default=True, help="Devices.")
+@click.option("--good", type=click.IntRange(100), default=100_000, show_default=True, help="Devices.")
 @click.option("--kills", type=click.IntRange(2), default=6, show_default=True, help="In the good rollout.")
 @_job_options
 def rollout_command(out: Path | None, program: str, worker_program: str, **facts: Any) -> None:
@@ -450,7 +450,7 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
       python -m holdfast_chaos mqtt
     """  # noqa: D301 - \b is click's, not Python's
     if mosquitto.PROGRAM is None:
-        raise click.UsageError("Mosquitto is not installed: apt-get install mosquitto")
+        raise click.UsageError(mosquitto.MISSING)
     folder = _new_folder(out)
     seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
     _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)

@@ -1,4 +1,4 @@
-"""The shortest forms of the harness's runs with workers: write-behind under faults, and a lost region."""
+"""The shortest forms of the harness's runs with workers: write-behind, rollouts, MQTT and a lost region."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import sys
 
 import pytest
 from holdfast_chaos.cluster.host_network import obstacle
+from holdfast_cli.server import mosquitto
 
 from examples.settings_service import postgres
 from tests.repo.sources import ROOT
@@ -32,6 +33,22 @@ def test_no_row_is_lost_when_a_worker_a_node_and_the_database_fail(tmp_path):
 
     assert sum(count for name, count in figures.items() if name.endswith(("_kills", "_pauses"))) == 3
     assert min(figures[name] for name in ("rows_written", "waits", "splits", "merges")) > 0
+
+
+def test_a_bad_rollout_stops_and_a_good_one_reaches_each_device_once(tmp_path):
+    """Both are undone. So short a run may be void, because a kill has come after the last write."""
+    figures = checked(tmp_path / "run", "rollout --bad 500 --good 300 --kills 2 --seed 1")["figures"]
+
+    assert 0 < figures["had_the_bad_value"] <= 5
+    assert figures["got_the_good_value"] == 300
+
+
+@pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
+def test_no_mqtt_device_misses_a_change_when_broker_bridge_and_nodes_restart(tmp_path):
+    """So short a run may be void, because no change has met one of the faults."""
+    figures = checked(tmp_path / "run", "mqtt --devices 50 --time 0 --patient --seed 1")["figures"]
+
+    assert figures["devices"] == 50
 
 
 def test_the_runbook_loses_nothing_before_the_time_that_it_names(tmp_path):

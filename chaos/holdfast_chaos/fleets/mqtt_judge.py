@@ -40,10 +40,17 @@ class Taken(NamedTuple):
 
 @dataclass
 class Observed:
-    """reported: the value in each document at the end. failures: steps of the run that did not succeed."""
+    """One run.
+
+    Attributes:
+        down_ms: for each fault, from the kill until the processes were started again.
+        reported: the value in each document at the end.
+        failures: steps of the run that did not succeed.
+    """
 
     changes: list[Change] = field(default_factory=list)
     taken: dict[str, list[Taken]] = field(default_factory=lambda: defaultdict(list))
+    down_ms: dict[str, tuple[float, float]] = field(default_factory=dict)
     reported: dict[str, int] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
 
@@ -58,7 +65,8 @@ def judge(seen: Observed, p99_ms: float = P99_MS) -> CheckResult:
     delays: dict[str, list[float]] = defaultdict(list)
     for change in seen.changes:
         delays[change.fault].append(seen.delay_ms(change))
-    missing = [Finding("too little", f"no change with: {f}") for f in (QUIET, *FAULTS) if f not in delays]
+    tried = {change.fault for change in seen.changes if _meets_its_fault(change, seen)}
+    missing = [Finding("too little", f"no change during: {f}") for f in (QUIET, *FAULTS) if f not in tried]
     violations = list(_findings(seen))
     figures: dict[str, object] = {"devices": len(seen.taken), "changes": len(seen.changes)}
     if quiet := sorted(delays.pop(QUIET, ())):
@@ -69,6 +77,11 @@ def judge(seen: Observed, p99_ms: float = P99_MS) -> CheckResult:
     for fault, own in delays.items():
         figures[fault] = f"{len(own)} changes, the slowest in {max(own) / 1000:.1f} s"
     return conclude("mqtt", violations=violations, missing=missing, figures=figures)
+
+
+def _meets_its_fault(change: Change, seen: Observed) -> bool:
+    began_ms, ended_ms = seen.down_ms.get(change.fault, (math.inf, math.inf))
+    return change.fault == QUIET or began_ms <= change.sent_ms <= ended_ms
 
 
 def _findings(seen: Observed) -> Iterator[Finding]:

@@ -1,7 +1,8 @@
 """Devices stay connected to Mosquitto while their settings change: first in peace, then across each fault.
 
 A delta has all differing fields, so a later change would repair a lost one. Hence a device gets at most one
-change in each round, and the next round waits until all have arrived.
+change in each round, and the next round waits until all have arrived. A `get` would repair it too, so every
+second device makes none when it connects again.
 """
 
 from __future__ import annotations
@@ -56,8 +57,10 @@ class _Run:
         self._options, self._stage, self._broker, self._seen, self._say = options, stage, broker, seen, say
         self._rng, self._values = random.Random(options.seed), itertools.count(1)
         self._names = [f"lamp-{number}" for number in range(options.devices)]
-        address = (HOST, broker.port)
-        self._firmware = [Firmware(address, name, partial(self._take, name)) for name in self._names]
+        self._firmware = [
+            Firmware((HOST, broker.port), name, partial(self._take, name), resumes=number % 2 == 1)
+            for number, name in enumerate(self._names)
+        ]
 
     def _take(self, name: str, changes: Changes) -> dict[str, Any]:
         self._seen.taken[name].append(Taken(changes.patch.get(FIELD, -1), now_ms()))
@@ -119,6 +122,8 @@ class _Run:
         hits_broker = fault.startswith(("broker", "all"))
         if hits_broker:
             broker.stop(kill=fault != "broker stopped")
+        down_ms = now_ms()
         await restart(*processes, after_s=DOWN_S)
+        self._seen.down_ms[fault] = down_ms, now_ms()
         if hits_broker:
             broker.start()

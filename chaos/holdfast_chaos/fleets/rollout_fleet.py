@@ -21,6 +21,7 @@ from holdfast_chaos.fleets.stage import CALLS_AT_ONCE, for_each, patiently, unti
 from holdfast_chaos.workloads.tasks import is_wanted
 
 FIELD: Final = "interval"
+OTHER_FIELDS: Final = {"mode": "eco", "net": {"mtu": 1400}}
 LABELS: Final = {"model": "new"}
 OTHERS: Final = 20
 """Devices with the same prefix, but other labels."""
@@ -36,36 +37,35 @@ class Fleet:
 
     Attributes:
         written: the selected devices whose desired section has been written, in that order.
+        writes: how often that has happened.
     """
 
     def __init__(self, client: holdfast.Client, prefix: str, size: int, seen: Seen, seed: int) -> None:
         self._client, self._prefix, self._seen = client, prefix, seen
         self._rng = random.Random(f"{prefix} {seed}")
         self._names = [f"{prefix}{number}" for number in range(size)]
-        self._others = [f"{prefix}old-{number}" for number in range(OTHERS)]
+        self._others = {f"{prefix}old-{number}" for number in range(OTHERS)}
         self._offline = set(self._rng.sample(self._names, round(size * OFFLINE_SHARE)))
         seen.offline = len(self._offline)
         self._revisions: dict[str, int] = {}
         self._points: dict[str, str] = {}
         self._woken: asyncio.Queue[str] = asyncio.Queue()
         self._syncing: set[str] = set()
-        self._marks = 0
+        self._marks = self.writes = 0
         self.written: dict[str, None] = {}
 
     async def create(self) -> None:
         """Each has a value of its own, and every seventh none."""
-        client, own = (
-            self._client,
-            self._names if len(self._names) <= OWN_DOCUMENTS_MAX else self._names[:100],
-        )
+        client = self._client
+        own = self._names if len(self._names) <= OWN_DOCUMENTS_MAX else self._names[:100]
 
         async def provision(numbered: tuple[int, str]) -> None:
             number, name = numbered
-            settings: dict[str, Any] = {"mode": "eco"} | ({FIELD: number} if number % 7 else {})
+            settings: dict[str, Any] = OTHER_FIELDS | ({FIELD: number} if number % 7 else {})
             labels = {"model": "old"} if name in self._others else LABELS
             await client.devices.update(name, settings, reported=settings, labels=labels)
 
-        await for_each(enumerate([*own, *self._others]), provision)
+        await for_each(enumerate([*own, *sorted(self._others)]), provision)
         if copies := self._names[len(own) :]:
             stored = [(await client.get(name)).value or b"" for name in own]
             for start in range(0, len(copies), 5000):
@@ -86,6 +86,10 @@ class Fleet:
         """The devices that were offline return."""
         returning, self._offline = self._offline, set()
         self._wake(sorted(returning))
+
+    def switch_off(self) -> None:
+        """No device syncs or reports from now on."""
+        self._offline = set(self._names)
 
     async def settle(self) -> None:
         """Returns when the watch has seen every write so far, and the devices have synced."""
@@ -110,14 +114,19 @@ class Fleet:
 
     def _record(self, name: str, stored: bytes, key_revision: int) -> None:
         document = Document(name, stored, key_revision, 0)
-        if (revision := document.revision("desired")) == self._revisions.get(name):
-            return
-        self._revisions[name] = revision
+        revision, fields = document.revision("desired"), document.values("desired")
+        value = fields.pop(FIELD, None)
+        if fields != OTHER_FIELDS:
+            self._seen.damaged[name] = fields
         histories = self._seen.others if name in self._others else self._seen.desired
         values = histories.setdefault(name, [])
-        values.append(document.values("desired").get(FIELD))
+        # Each counts alone: a new value under the old revision, and the old value under a new one.
+        if revision == self._revisions.get(name) and value == values[-1]:
+            return
+        self._revisions[name] = revision
+        values.append(value)
         if values[1:] and histories is self._seen.desired:
-            self.written[name] = None
+            self.written[name], self.writes = None, self.writes + 1
             self._wake([name])
 
     def _wake(self, names: Iterable[str]) -> None:
@@ -128,7 +137,7 @@ class Fleet:
     async def _serve(self) -> None:
         while is_wanted():
             name = await self._woken.get()
-            while name in self._syncing:  # noqa: ASYNC110 - rare
+            while name in self._syncing:  # noqa: ASYNC110 - too rare to need a lock for each device
                 await asyncio.sleep(0.05)
             self._syncing.add(name)
             await self._sync(name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
@@ -14,9 +14,16 @@ GOOD: Final = 0
 """The values of the two rollouts. The earlier ones are positive, or None for a missing field."""
 CANARY_PERCENT: Final = 1
 NEEDED: Final = ("had_the_bad_value", "set_by_hand", "worker_kills", "node_kills")
-"""A run in which one of these figures is 0 is void."""
+"""A run in which one of these figures is 0 is void. Kills count only between writes of the good value."""
 
 Value = int | None
+
+
+class Kill(NamedTuple):
+    """Of a worker or a node, after the first write of a rollout. at_ms: since 1970."""
+
+    role: str
+    at_ms: float
 
 
 @dataclass
@@ -26,27 +33,34 @@ class Seen:
     Attributes:
         desired: for each selected device, the field before the rollout and after each write of `desired`.
         others: the same for devices that it does not select.
+        damaged: those whose other desired fields have changed, with these fields.
         by_hand: what an operator has set while it was under way.
-        applied: the value that a device has in the end, if it has synced.
+        applied: the value that a device has after its last sync.
         states: those in which the rollout has come to rest, in their order.
-        counts: of its last status.
+        counts: of its status when it first came to rest.
+        stored: how many documents a search has found with its value at that time.
+        written_ms: the cluster's time of a late write of its value.
         offline: how many devices were away until it had ended.
         gaps: how often the watch of the documents has fallen behind a shard's history.
     """
 
     desired: dict[str, list[Value]] = field(default_factory=dict)
     others: dict[str, list[Value]] = field(default_factory=dict)
+    damaged: dict[str, object] = field(default_factory=dict)
     by_hand: dict[str, int] = field(default_factory=dict)
     applied: dict[str, Value] = field(default_factory=dict)
     states: list[str] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
+    stored: int = 0
+    kills: list[Kill] = field(default_factory=list)
+    written_ms: int = 0
     offline: int = 0
     gaps: int = 0
 
 
 @dataclass
 class Observed:
-    """counts: kills and seconds, by name. failures: steps of the run that did not succeed."""
+    """counts: further figures. failures: steps of the run that did not succeed."""
 
     bad: Seen = field(default_factory=Seen)
     good: Seen = field(default_factory=Seen)
@@ -62,6 +76,7 @@ def judge(seen: Observed) -> CheckResult:
         "set_by_hand": len(seen.bad.by_hand),
         "devices_of_the_good_rollout": len(seen.good.desired),
         "got_the_good_value": len(_reached(seen.good, GOOD)),
+        **Counter(f"{role}_kills" for role, at_ms in seen.good.kills if at_ms < seen.good.written_ms),
         **seen.counts,
     }
     gaps = seen.bad.gaps + seen.good.gaps
@@ -86,9 +101,8 @@ def _findings(seen: Observed) -> Iterator[Finding]:
         for name, values in each.others.items():
             if values[1:]:
                 yield Finding("stray", f"it is not selected, but was written: {values}", name)
-        for name, value in each.applied.items():
-            if value != (desired := each.desired[name][-1]):
-                yield Finding("device", f"it ends with {value}, but its document has {desired}", name)
+        for name, fields in each.damaged.items():
+            yield Finding("stray", f"its other fields have become {fields}", name)
 
 
 def _of_the_bad(seen: Seen) -> Iterator[Finding]:
@@ -103,16 +117,30 @@ def _of_the_bad(seen: Seen) -> Iterator[Finding]:
                 yield Finding("hand", f"{seen.by_hand[name]} was set by hand, but is lost: {values}", name)
             elif name not in seen.by_hand and values[-1] != values[0]:
                 yield Finding("undo", f"it does not end with its earlier value: {values}", name)
+    for name, value in seen.applied.items():
+        if value != (desired := seen.desired[name][-1]):
+            yield Finding("device", f"it ends with {value}, but its document has {desired}", name)
 
 
 def _of_the_good(seen: Seen) -> Iterator[Finding]:
-    for name, (earlier, *later) in seen.desired.items():
-        if later[1:]:
-            yield Finding("twice", f"it was written more than once: {[earlier, *later]}", name)
-        elif seen.states and later != [GOOD]:
-            yield Finding("missed", f"it has not got the value: {[earlier, *later]}", name)
+    is_undone = "undone" in seen.states
+    for name, values in seen.desired.items():
+        if values.count(GOOD) > 1:
+            yield Finding("twice", f"it has got the value more than once: {values}", name)
+        elif seen.states and values[1:2] != [GOOD]:
+            yield Finding("missed", f"it has not got the value: {values}", name)
+        elif is_undone and values[2:] != values[:1]:
+            yield Finding("undo", f"it has not got its earlier value exactly once: {values}", name)
+    for name, value in seen.applied.items():
+        if value != GOOD:
+            yield Finding("device", f"it has {value} after its sync, not the good value", name)
+    if not seen.states:  # a step has failed
+        return
     counts, size = Counter(seen.counts), len(seen.desired)
+    if seen.stored != size:
+        yield Finding("stored", f"a search finds the good value in {seen.stored} of {size} documents")
     is_complete = counts.total() == counts["succeeded"] + counts["trying"] + counts["pending"] == size
-    if seen.states and not (seen.states == ["done"] and is_complete and counts["pending"] >= seen.offline):
-        said = f"{seen.states[-1]} with {dict(+counts)}"
+    has_ended = seen.states == ["done", "undone"][: len(seen.states)]
+    if not (has_ended and is_complete and counts["pending"] >= seen.offline):
+        said = f"{' and then '.join(seen.states)} with {dict(+counts)}"
         yield Finding("status", f"the good rollout of {size} devices, {seen.offline} offline, is {said}")

@@ -12,13 +12,14 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from holdfast_chaos.fleets.rollout_fleet import FIELD, LABELS, Fleet
-from holdfast_chaos.fleets.rollout_judge import BAD, CANARY_PERCENT, GOOD, Observed, Seen
+from holdfast_chaos.fleets.rollout_judge import BAD, CANARY_PERCENT, GOOD, Kill, Observed, Seen
 from holdfast_chaos.fleets.stage import STALL_S_MAX, Programs, Stage, patiently, restart, staged, until
+from holdfast_chaos.workloads.tasks import now_ms
 
 DEADLINE_S: Final = 3
 """For the devices of the bad rollout."""
-WRITING_S_MIN: Final = 10
-"""The rate of the good rollout leaves so much time for its kills."""
+KILL_S: Final = 2
+"""The rate of the good rollout leaves at least so much time for each kill."""
 BY_HAND: Final = 1_000_000_000
 UNDER_WAY: Final = ("running", "aborting", "undoing")
 
@@ -50,14 +51,14 @@ class _Steps:
         self._client = stage.client
 
     async def bad(self) -> None:
-        """Its worker is killed during the canary."""
+        """Its worker and the leading node are killed during the canary."""
         seen = self._seen.bad
         fleet = await self._fleet("bad", self._options.bad, seen)
         async with fleet.running():
             await self._start("bad", BAD, "--deadline", f"{DEADLINE_S}s")
             await until(fleet.written.__len__, 1, "devices with the bad value")
             await asyncio.sleep(DEADLINE_S / 3)
-            await restart(await self._stage.holder())
+            await self._kill_both("bad")
             await self._rest("bad", seen)
             await fleet.settle()
             if seen.states == ["aborted"]:
@@ -76,23 +77,49 @@ class _Steps:
             seen.by_hand[name] = value
 
     async def good(self) -> None:
-        """The kills are spread over its writes. The devices that are offline return when it has ended."""
+        """The kills are spread over its writes. The devices that are offline return when it has ended.
+
+        Then it is undone, because a step that was given twice may show only as a wrong earlier value.
+        """
         seen, size, kills = self._seen.good, self._options.good, self._options.kills
         fleet = await self._fleet("good", size, seen)
         async with fleet.running():
-            await self._start("good", GOOD, "--rate", str(size // WRITING_S_MIN))
+            await self._start("good", GOOD, "--rate", str(size // (KILL_S * kills) + 1))
             for number in range(kills):
                 await until(fleet.written.__len__, size * (number + 1) // (kills + 1), "devices written")
-                if (written := len(fleet.written)) < size:
-                    victim = await (self._stage.leader() if number % 2 else self._stage.holder())
-                    self._say(f"{written} are written: killing {victim.role} {victim.number}")
+                if victim := await (self._stage.leader() if number % 2 else self._stage.holder("good")):
+                    self._say(f"{len(fleet.written)} are written: killing {victim.role} {victim.number}")
+                    seen.kills.append(Kill(victim.role, now_ms()))
                     await restart(victim)
-                    self._seen.counts[f"{victim.role}_kills"] += 1
             await until(fleet.written.__len__, size, "devices written")
             self._say("all are written")
             await self._rest("good", seen)
             fleet.bring_back()
             await fleet.settle()
+            await self._read_back(seen, next(reversed(fleet.written)))
+            fleet.switch_off()
+            await self._client.rollouts.undo("good")
+            await until(lambda: fleet.writes - size, size // 3, "devices undone")
+            if fleet.writes - size < size * 2 // 3:  # a small undo may be over by now
+                await self._kill_both("good")
+            await until(lambda: fleet.writes - size, size, "devices undone")
+            await self._rest("good", seen)
+            await fleet.settle()
+
+    async def _read_back(self, seen: Seen, latest: str) -> None:
+        """Asks the nodes what the watch cannot tell: whether the writes have lasted, and their time."""
+        devices = self._client.devices
+        seen.stored = (
+            await patiently(partial(devices.count, "good-", where=f"desired/{FIELD}={GOOD}"))
+        ).total
+        if found := await patiently(partial(devices.get, latest)):
+            seen.written_ms = max(stamp.time_ms for stamp in found.desired.stamps.values())
+
+    async def _kill_both(self, name: str) -> None:
+        """The leading node, and the worker of a rollout unless that has just ended."""
+        victims = [each for each in (await self._stage.holder(name), await self._stage.leader()) if each]
+        self._say(f"killing {' and '.join(f'{each.role} {each.number}' for each in victims)}")
+        await restart(*victims)
 
     async def _fleet(self, name: str, size: int, seen: Seen) -> Fleet:
         self._say(f"creating {size} devices for the {name} rollout")
@@ -108,15 +135,14 @@ class _Steps:
 
     async def _rest(self, name: str, seen: Seen) -> None:
         """Waits until it ends or stands still, and records its status."""
-        since = time.monotonic()
+        counts, since = {}, time.monotonic()
         while True:
             status = await patiently(partial(self._client.rollouts.get, name))
-            if status.counts != seen.counts:
-                seen.counts, since = dict(status.counts), time.monotonic()
+            if status.counts != counts:
+                counts, since = dict(status.counts), time.monotonic()
             if status.state not in UNDER_WAY or time.monotonic() > since + STALL_S_MAX:
                 seen.states.append(status.state)
-                self._say(
-                    f"the {name} rollout is {status.state}: {status.reason or dict(+Counter(seen.counts))}"
-                )
+                seen.counts = seen.counts or counts
+                self._say(f"the {name} rollout is {status.state}: {status.reason or dict(+Counter(counts))}")
                 return
             await asyncio.sleep(0.5)

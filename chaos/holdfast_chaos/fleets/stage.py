@@ -57,15 +57,17 @@ class Stage(NamedTuple):
         where = ("-n", NAMESPACE, "--endpoints", self.cluster.endpoints, "--timeout", "30s")
         return (await checked_cli(*words, *where)).stdout
 
-    async def holder(self) -> WorkerProcess:
-        """The worker that runs a job."""
+    async def holder(self, job: str) -> WorkerProcess | None:
+        """The worker that runs a job, as soon as there is one. None: the job is done."""
         async with asyncio.timeout(STALL_S_MAX):
-            while True:
-                for entry in await patiently(lambda: Jobs(self.client).entries(NAMESPACE)):
-                    for worker in self.workers:
-                        if entry.holder.endswith(f":{worker.pid}"):
-                            return worker
+            while entry := await patiently(lambda: Jobs(self.client).get(NAMESPACE, job)):
+                for worker in self.workers:
+                    if entry.holder.endswith(f":{worker.pid}"):
+                        return worker
+                if entry.phase == "done":
+                    break
                 await asyncio.sleep(0.2)
+        return None
 
     async def leader(self) -> NodeProcess:
         """The node that leads most shards."""

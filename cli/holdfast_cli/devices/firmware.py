@@ -11,7 +11,6 @@ import asyncio
 import json
 import random
 import re
-import resource
 import secrets
 import socket
 import time
@@ -31,8 +30,10 @@ NOT_FOUND: Final = 404
 
 def allow_many_connections() -> None:
     """Lifts the usual limit of 1024 open files, for this process and its later children."""
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # macOS refuses "unlimited"
+    with suppress(ImportError, ValueError, OSError):  # Windows has no such limit; macOS refuses "unlimited"
+        import resource
+
+        _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
@@ -51,11 +52,23 @@ class Firmware:
     """
 
     def __init__(
-        self, broker: tuple[str, int], name: str, take: Callable[[Changes], dict[str, Any] | None]
+        self,
+        broker: tuple[str, int],
+        name: str,
+        take: Callable[[Changes], dict[str, Any] | None],
+        *,
+        resumes: bool = False,
     ) -> None:
-        """take: applies a delta or all desired fields, and returns what to report, if anything."""
+        """Makes no connection yet.
+
+        Args:
+            broker: its host and port.
+            name: of the device.
+            take: applies a delta or all desired fields, and returns what to report, if anything.
+            resumes: it has a persistent session, and asks for its shadow only once, as AWS's samples do.
+        """
         self.settled, self.problem = asyncio.Event(), "it is not connected"
-        self._broker, self._name, self._take = broker, name, take
+        self._broker, self._name, self._take, self._resumes = broker, name, take, resumes
         level = re.sub("[%/+#]", lambda found: f"%{ord(found[0]):02X}", name)
         self._topic = f"$aws/things/{level}/shadow/"
         self._client: Client | None = None
@@ -65,7 +78,7 @@ class Firmware:
     async def run(self) -> None:
         """Stays connected until it is cancelled."""
         while True:
-            client = Client(CallbackAPIVersion.VERSION2, self._name)
+            client = Client(CallbackAPIVersion.VERSION2, self._name, clean_session=not self._resumes)
             try:
                 await asyncio.to_thread(client.connect, *self._broker)
             except OSError as problem:
@@ -100,9 +113,10 @@ class Firmware:
             lost.set()
 
         client.on_connect, client.on_message, client.on_socket_close = self._connected, self._received, forget
-        client.on_subscribe = lambda *_: self.fetch()
-        self._client, self._open, self._version = client, {}, 0
-        self.problem = "the broker does not answer"
+        client.on_subscribe = self._subscribed
+        self._client, self.problem = client, "the broker does not answer"
+        if not self._resumes:
+            self._open, self._version = {}, 0
         loop.add_reader(link.fileno(), read)
         try:
             while not lost.is_set():
@@ -121,6 +135,12 @@ class Firmware:
             self.problem = f"the broker refuses it: {reason}"
         else:
             client.subscribe([(self._topic + each, 1) for each in TOPICS])
+
+    def _subscribed(self, *_: object) -> None:
+        if not (self._resumes and self._version):
+            self.fetch()
+        elif not self._open:
+            self.settled.set()
 
     def _ask(self, verb: str, body: dict[str, Any], token: str = "") -> None:
         if self._client is None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, Change, Observed, Taken, judge
-from holdfast_chaos.verdict import Verdict
 
 IN_TIME = [(value, 1000 * value + 50) for value in range(7)]
 
@@ -13,7 +12,8 @@ def observed(taken, reported=6):
     """One device, which gets the value N at second N."""
     rounds = enumerate((QUIET, *FAULTS), 1)
     changes = [Change("d", value, fault, 1000 * value, 1000 * value + 900) for value, fault in rounds]
-    return Observed(changes, {"d": [Taken(*each) for each in taken]}, {"d": reported})
+    down_ms = {each.fault: (each.sent_ms - 10, each.sent_ms + 10) for each in changes[1:]}
+    return Observed(changes, {"d": [Taken(*each) for each in taken]}, down_ms, {"d": reported})
 
 
 @pytest.mark.parametrize(
@@ -36,9 +36,10 @@ def test_each_rule_can_fail(taken, reported, rules):
 
 
 def test_a_run_that_proves_nothing_does_not_pass():
-    """A failed step, or a fault without a change."""
-    failed, short = observed(IN_TIME), observed(IN_TIME[:6], 5)
+    """A failed step, or a fault without a change while it lasts."""
+    failed, short, early = observed(IN_TIME), observed(IN_TIME[:6], 5), observed(IN_TIME)
     failed.failures.append("a worker ended")
     short.changes.pop()
+    early.down_ms[FAULTS[0]] = 2500, 2600
 
-    assert (judge(failed).verdict, judge(short).verdict) == (Verdict.INVALID, Verdict.VOID)
+    assert [judge(seen).verdict for seen in (failed, short, early)] == ["invalid", "void", "void"]

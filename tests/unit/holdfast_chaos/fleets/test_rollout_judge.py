@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 import pytest
-from holdfast_chaos.fleets.rollout_judge import BAD, GOOD, Observed, Seen, judge
+from holdfast_chaos.fleets.rollout_judge import BAD, GOOD, Kill, Observed, Seen, judge
 from holdfast_chaos.verdict import Verdict
 
 
@@ -13,10 +11,11 @@ def valid():
     """The canary of the bad rollout is 3 of 300."""
     desired = {f"d{number}": [number] for number in range(4, 301)}
     desired |= {"own": [1, BAD, 1], "none": [None, BAD, None], "hand": [3, BAD, BAD]}
-    bad = Seen(desired, {"other": [5]}, {"hand": BAD}, {"own": 1, "none": None}, ["aborted", "undone"])
-    counts = {"succeeded": 1, "pending": 1, "failed": 0}
-    good = Seen({"a": [1, GOOD], "b": [None, GOOD]}, states=["done"], counts=counts, offline=1)
-    return Observed(bad, good, Counter(worker_kills=1, node_kills=1))
+    bad = Seen(desired, {"other": [5]}, {}, {"hand": BAD}, {"own": 1, "none": None}, ["aborted", "undone"])
+    good = Seen({"a": [1, GOOD, 1], "b": [None, GOOD, None]}, states=["done", "undone"], stored=2, offline=1)
+    good.counts = {"succeeded": 1, "pending": 1, "failed": 0}
+    good.kills, good.written_ms = [Kill("worker", 10), Kill("node", 20)], 30
+    return Observed(bad, good)
 
 
 def test_a_run_without_a_flaw_is_valid():
@@ -33,9 +32,14 @@ def test_a_run_without_a_flaw_is_valid():
         ("bad", "states", 0, "done", "abort"),
         ("bad", "states", 1, "undoing", "abort"),
         ("bad", "others", "other", [5, 5], "stray"),
+        ("bad", "damaged", "own", {}, "stray"),
         ("bad", "applied", "own", BAD, "device"),
         ("good", "desired", "a", [1, GOOD, GOOD], "twice"),
         ("good", "desired", "a", [1], "missed"),
+        ("good", "desired", "a", [1, GOOD], "undo"),
+        ("good", "desired", "a", [1, GOOD, 1, 1], "undo"),
+        ("good", "applied", "a", 1, "device"),
+        ("good", "states", 1, "undoing", "status"),
         ("good", "counts", "succeeded", 3, "status"),
         ("good", "counts", "unchanged", 1, "status"),
         ("good", "states", 0, "aborted", "status"),
@@ -58,11 +62,19 @@ def test_a_device_that_is_offline_must_not_count_as_a_success():
     assert [finding.rule for finding in judge(seen).findings] == ["status"]
 
 
+def test_a_write_that_the_watch_saw_must_last():
+    """A node may lose it in a kill."""
+    seen = valid()
+    seen.good.stored = 1
+
+    assert [finding.rule for finding in judge(seen).findings] == ["stored"]
+
+
 def test_a_run_that_proves_nothing_does_not_pass():
-    """A failed step, a gap in the watch, or no kill."""
+    """A failed step, a gap in the watch, or a kill after the last write."""
     failed, gapped, calm = valid(), valid(), valid()
     failed.failures.append("a worker ended")
     gapped.good.gaps = 1
-    del calm.counts["node_kills"]
+    calm.good.written_ms = 15
 
     assert [judge(seen).verdict for seen in (failed, gapped, calm)] == ["invalid", "unknown", "void"]
