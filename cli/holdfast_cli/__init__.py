@@ -22,8 +22,8 @@ from holdfast_cli.lazy import load_on_use
 
 load_on_use(__name__, "context", "context_file", "failures", "suggestions")
 
-# The packages of the extra `cli`.
-_EXTRA = {"click", "rich", "tomlkit", "cryptography", "fsspec"}
+# For each library that a command imports, the smallest extra that has it.
+_EXTRAS = dict.fromkeys(("click", "rich", "tomlkit", "cryptography", "fsspec"), "cli") | {"paho": "worker"}
 
 
 def _print_defect(_kind: object, problem: BaseException, _trace: object) -> None:
@@ -52,9 +52,9 @@ def main() -> None:
             signal.signal(signal.SIGINT, signal.default_int_handler)
         root.main(prog_name="holdfast")
     except ModuleNotFoundError as problem:
-        if (problem.name or "").partition(".")[0] not in _EXTRA:
+        if (library := (problem.name or "").partition(".")[0]) not in _EXTRAS:
             raise
         from holdfast._shared.distribution import install_command
 
-        sys.stderr.write(f"holdfast: {problem.name} is not installed: {install_command('cli')}\n")
+        sys.stderr.write(f"holdfast: {library} is not installed: {install_command(_EXTRAS[library])}\n")
         sys.exit(1)

@@ -8,8 +8,11 @@ import socket
 import subprocess
 
 import pytest
+from holdfast_chaos.cluster import layout
+from holdfast_cli.server import dev as dev_command
+from holdfast_cli.server import mosquitto
 
-from tests.integration.dev_cluster import CLI, START_WITHIN_S, dev, free_base_port
+from tests.integration.dev_cluster import CLI, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
 
 
 def test_a_cluster_keeps_its_data_over_a_restart(tmp_path):
@@ -133,3 +136,18 @@ def test_one_command_connects_a_table(flags, tmp_path, monkeypatch):
         assert (job["phase"], job["destination"]) == ("running", "shop-db")
         assert "killing" not in cluster.stop()
     assert "worker.stopping" in (data / "worker.log").read_text()
+
+
+@pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
+def test_simulated_devices_speak_mqtt_and_the_bridge_rests_without_its_broker(tmp_path):
+    """They end with their settings: also those that hang, and with names that a topic cannot have."""
+    data, base = tmp_path / "a folder", layout.free_base_port((0, HTTP_ABOVE, dev_command.BROKER_OFFSET))
+    line = "simulate-devices --devices 40 --prefix a/b+ --changes 20 --bad mode=eco --duration 2s"
+    with dev(data, base, "--nodes", "1", "--mqtt") as cluster:
+        url = cluster.said("can connect to").split()[-1]
+        figures = cluster.json(*line.split(), "--mqtt", url)
+        assert (figures["wrong"], figures["hanging"] > 0) == (0, True)
+        cluster.stop()
+    with dev(data, base) as cluster:
+        cluster.said("is paused")
+        assert cluster.json("job", "show", "fleet/dev-mqtt")["phase"] in {"pausing", "paused"}

@@ -71,6 +71,14 @@ def test_a_missing_extra_is_named_with_the_command_that_installs_it(missing: str
     assert ended.stderr == "Error: the server is not installed: pip install 'holdfast-cache[server]'\n"
 
 
+@pytest.mark.parametrize("command", ["worker", "simulate-devices --mqtt mqtt://127.0.0.1:1"])
+def test_a_command_that_needs_the_mqtt_library_names_its_extra(command: str) -> None:
+    """Before it connects to anything."""
+    ended = python(f"import sys; sys.modules['paho'] = None; {COMMAND}", *command.split())
+
+    assert ended.stderr.endswith(" is not installed: pip install 'holdfast-cache[worker]'\n")
+
+
 def test_the_packages_of_the_extra_are_checked() -> None:
     """All but uvloop, without which a node runs too."""
     extra = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["server"]

@@ -30,6 +30,7 @@ PUBLIC_MODULES = (
     "holdfast.patterns",
     "holdfast.devices",
     "holdfast.changes",
+    "holdfast.rollouts",
 )
 # Special methods for `with`, `for` and `in`, and their async versions.
 PROTOCOLS = (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from functools import partial
 from typing import Any, Final
 
@@ -13,6 +14,13 @@ from holdfast_cli.devices.firmware import Firmware, allow_many_connections
 from holdfast_cli.devices.fleet import Fleet, Plan, Simulated
 
 ANSWER_S_MAX: Final = 30.0
+
+
+def check_system() -> None:
+    """Raises CommandError on Windows, whose event loop cannot serve the sockets of paho."""
+    system: str = sys.platform  # as text: the type checker knows only one value
+    if system == "win32":
+        raise CommandError("simulated devices speak MQTT only on Linux and macOS")
 
 
 class MqttFleet(Fleet):
@@ -37,7 +45,7 @@ class MqttFleet(Fleet):
         """While the fleet runs, the firmware fetches by itself."""
         if self.phase != "running":
             await self._visit(device)
-        elif self._hangs(device):  # an undo brings it no delta, because it still reports the earlier value
+        elif self._hangs(device):  # it reboots again and again
             self._firmware[device.name].fetch()
         elif readings:
             self._firmware[device.name].report(readings)

@@ -22,7 +22,7 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.data.client import open_client
-from holdfast_cli.devices import assignments, fleet
+from holdfast_cli.devices import assignments, fleet, mqtt_fleet
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import print_json
 from holdfast_cli.parameters import SECONDS
@@ -131,6 +131,7 @@ def simulate_devices(
 def _check_broker(broker: tuple[str, int], devices: int) -> None:
     if devices > MQTT_DEVICES_MAX:
         raise click.UsageError(f"with --mqtt, --devices may be {MQTT_DEVICES_MAX}, not {devices}")
+    mqtt_fleet.check_system()
     try:
         socket.create_connection(broker, timeout=5).close()
     except OSError as problem:
@@ -160,11 +161,7 @@ async def create_namespace(options: Options, namespace: str) -> None:
 def _fleet_of(service: Devices, plan: fleet.Plan, broker: tuple[str, int] | None) -> fleet.Fleet:
     if broker is None:
         return fleet.Fleet(service, plan)
-    try:
-        from holdfast_cli.devices.mqtt_fleet import MqttFleet  # only this needs paho
-    except ModuleNotFoundError as problem:
-        raise CommandError(f"--mqtt needs Linux or macOS, and `pip install paho-mqtt`: {problem}") from None
-    return MqttFleet(service, plan, broker)
+    return mqtt_fleet.MqttFleet(service, plan, broker)
 
 
 async def simulate(

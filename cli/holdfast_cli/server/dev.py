@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import subprocess
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -15,9 +13,18 @@ from holdfast_cli.commands import CommandError, Options, note, output_option, ru
 from holdfast_cli.devices import fleet, simulate
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import bytes_text, count_text, parse_bytes, print_json_line
-from holdfast_cli.server import dev_layout, dev_security, dev_worker, mosquitto, requirements, supervisor
+from holdfast_cli.server import (
+    dev_bridge,
+    dev_layout,
+    dev_security,
+    dev_worker,
+    mosquitto,
+    requirements,
+    supervisor,
+)
 from holdfast_cli.server.dev_layout import RequestedShape, Shape
 
+BROKER_FOLDER = "mosquitto"
 BROKER_OFFSET = 483
 """Makes 7883 of the default port, beside a broker that the machine may have at 1883."""
 
@@ -121,7 +128,7 @@ def dev(
 def _start_broker(stack: ExitStack, folder: Path, shape: Shape) -> mosquitto.Mosquitto:
     port = shape.base_port + BROKER_OFFSET
     try:
-        return stack.enter_context(mosquitto.Mosquitto(folder.absolute() / "mosquitto", port=port))
+        return stack.enter_context(mosquitto.Mosquitto(folder.absolute() / BROKER_FOLDER, port=port))
     except RuntimeError as problem:
         raise CommandError(str(problem)) from None
     except OSError as problem:
@@ -152,35 +159,28 @@ async def _supervise(
             _print_json(shape, secrets)
         else:
             _print_welcome(folder, shape, secrets)
-        if has_fleet or broker:
-            beside.append(asyncio.create_task(_run_fleet(shape, has_fleet, broker)))
+        beside.append(asyncio.create_task(_run_fleet(folder, shape, has_fleet, broker)))
 
     await processes.run(ready)
 
 
-async def _run_fleet(shape: Shape, has_devices: bool, broker: mosquitto.Mosquitto | None) -> None:
-    options, endpoints = Options(), ",".join(map(shape.address, shape.node_ids()))
-    options.given = {"endpoints": endpoints, "timeout_s": 15}
+async def _run_fleet(
+    folder: Path, shape: Shape, has_devices: bool, broker: mosquitto.Mosquitto | None
+) -> None:
+    options, namespace = Options(), simulate.NAMESPACE
+    options.given = {"endpoints": ",".join(map(shape.address, shape.node_ids())), "timeout_s": 15}
     try:
         if broker:
-            await simulate.create_namespace(options, simulate.NAMESPACE)
-            await _create_bridge(endpoints, broker.url)
+            await simulate.create_namespace(options, namespace)
+            await dev_bridge.start(folder, shape, namespace, broker.url)
+            note(f"the devices of the namespace {namespace} can connect to {broker.url}")
+        elif (folder / BROKER_FOLDER).exists() and not shape.secure:
+            await dev_bridge.pause(shape, namespace)
         if has_devices:
             address = (mosquitto.HOST, broker.port) if broker else None
-            await simulate.simulate(options, simulate.NAMESPACE, fleet.Plan(bad=simulate.BAD), None, address)
+            await simulate.simulate(options, namespace, fleet.Plan(bad=simulate.BAD), None, address)
     except (HoldfastError, CommandError) as problem:
-        note(f"the fleet has stopped: {problem}")
-
-
-async def _create_bridge(endpoints: str, url: str) -> None:
-    words = ("mqtt", "create", "--to", url, "--replace", "-n", simulate.NAMESPACE, "--endpoints", endpoints)
-    command = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-m", "holdfast_cli", *words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
-    )
-    _, said = await command.communicate()
-    if command.returncode:
-        raise CommandError(f"`holdfast mqtt create` has failed: {said.decode().strip()}")
-    note(f"the devices of the namespace {simulate.NAMESPACE} can connect to {url}")
+        note(f"the cluster goes on without the fleet: {problem}")
 
 
 def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
@@ -211,7 +211,7 @@ def _print_welcome(folder: Path, shape: Shape, secrets: dict[str, str | None]) -
         click.echo(f"  export HOLDFAST_TLS_CA={shlex.quote(str(secrets['tls_ca']))}")
         click.echo(f"  export HOLDFAST_TOKEN={secrets['token'] or another}")
     last = shape.address(shape.nodes)
-    click.echo("  holdfast put device/17/brightness 80")
-    click.echo(f"  holdfast get device/17/brightness --endpoints {last}")
+    click.echo("  holdfast put greeting hello")
+    click.echo(f"  holdfast get greeting --endpoints {last}")
     click.echo("  holdfast cluster status")
     click.echo("Ctrl-C stops the cluster and keeps its data.")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
-import os
 import shutil
 import socket
 import subprocess
@@ -16,8 +14,9 @@ from holdfast_cli.devices.firmware import allow_many_connections
 
 HOST: Final = "127.0.0.1"
 START_S: Final = 30.0
-PROGRAM: Final = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+PROGRAM: Final = shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/local/sbin:/usr/sbin")
 """None: it is not installed."""
+MISSING: Final = "Mosquitto is not installed: run `apt-get install mosquitto`, or put it on the PATH"
 OPEN: Final = """
 listener {port} {host}
 allow_anonymous true
@@ -45,18 +44,18 @@ class Mosquitto:
         self._file = folder / "mosquitto.conf"
         self._process: subprocess.Popen[bytes] | None = None
         folder.mkdir(parents=True, exist_ok=True)
-        # Started by root, it would become a user who cannot read the folder.
-        text = f"user {getpass.getuser()}\n" + config.format(port=self.port, host=HOST, folder=folder)
-        self._file.write_text(text)
+        # Started by root, it would become a user who cannot read the folder. It ignores `user` otherwise.
+        self._file.write_text("user root\n" + config.format(port=self.port, host=HOST, folder=folder))
 
     def start(self) -> None:
         """Returns when it accepts connections. Raises RuntimeError."""
         if PROGRAM is None:
-            raise RuntimeError("Mosquitto is not installed: `apt-get install mosquitto`")
+            raise RuntimeError(MISSING)
         allow_many_connections()
         with self.log.open("ab") as log:
             command = [*_BOUND, PROGRAM, "-c", str(self._file)]
-            self._process = subprocess.Popen(command, stdout=log, stderr=log)  # noqa: S603
+            # In its own session, Ctrl-C does not end it before the bridge.
+            self._process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)  # noqa: S603 - no input
         deadline = time.monotonic() + START_S
         while self._process.poll() is None and time.monotonic() < deadline:
             with socket.socket() as probe:

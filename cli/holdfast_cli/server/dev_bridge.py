@@ -1,0 +1,50 @@
+"""The job of `holdfast dev --mqtt`. It keeps its settings from one start to the next."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Final
+
+import holdfast
+from holdfast_worker.mqtt.topics import KIND
+from holdfast_worker.records import Job
+from holdfast_worker.store import Jobs
+
+from holdfast_cli.commands import CommandError, note
+from holdfast_cli.server import dev_worker
+from holdfast_cli.server.dev_layout import Shape
+
+NAME: Final = "dev-mqtt"
+"""Not the default of `holdfast mqtt create`, so that a user's own bridge is left alone."""
+START_S: Final = 60.0
+
+
+async def start(folder: Path, shape: Shape, namespace: str, url: str) -> None:
+    """Returns when the bridge serves at this broker. Raises CommandError, HoldfastError."""
+    destination = dev_worker.add_destination(folder, "broker", url)
+    async with _connect(shape) as client:
+        jobs = Jobs(client)
+        if existing := await jobs.get(namespace, NAME):
+            job = (await jobs.change(existing.job, destination=destination, paused=False)).job
+        else:
+            job = Job(namespace=namespace, name=NAME, kind=KIND, destination=destination)
+            await jobs.create(job)
+        entry = await jobs.wait(job, lambda each: each.phase in {"running", "stopped"}, START_S)
+    if entry is None or entry.phase != "running":
+        raise CommandError(f"the bridge has not started: see `holdfast job show {job.path}`")
+
+
+async def pause(shape: Shape, namespace: str) -> None:
+    """For a start without the broker, which the job would try to reach forever. Raises HoldfastError."""
+    async with _connect(shape) as client:
+        jobs = Jobs(client)
+        if (entry := await jobs.get(namespace, NAME)) and not entry.job.paused:
+            await jobs.change(entry.job, paused=True)
+            note(f"job {entry.job.path} is paused until the next start with --mqtt")
+
+
+def _connect(shape: Shape) -> AbstractAsyncContextManager[holdfast.Client]:
+    return holdfast.connect(
+        map(shape.address, shape.node_ids()), tls=False, api_token="", timeout_s=15, name="dev"
+    )
