@@ -45,7 +45,7 @@ class Fleet:
         self._rng = random.Random(f"{prefix} {seed}")
         self._names = [f"{prefix}{number}" for number in range(size)]
         self._others = {f"{prefix}old-{number}" for number in range(OTHERS)}
-        self._offline = set(self._rng.sample(self._names, round(size * OFFLINE_SHARE)))
+        self._offline = set(self._rng.sample(self._names, int(size * OFFLINE_SHARE)))
         seen.offline = len(self._offline)
         self._revisions: dict[str, int] = {}
         self._points: dict[str, str] = {}

@@ -135,7 +135,7 @@ class _Steps:
 
     async def _rest(self, name: str, seen: Seen) -> None:
         """Waits until it ends or stands still, and records its status."""
-        counts, since = {}, time.monotonic()
+        counts, since = dict[str, int](), time.monotonic()
         while True:
             status = await patiently(partial(self._client.rollouts.get, name))
             if status.counts != counts:
