@@ -1,7 +1,7 @@
 """The time and memory of `holdfast device import` and `export`: `python -m bench.device_import`.
 
-The shadows are one JSON array in one line. Each has 10 desired and 10 reported fields with their times.
-Each round imports into a new namespace.
+The shadows are an array in one line, JSON Lines, or a folder. Each has 10 desired and 10 reported fields with
+their times. Each round imports into a new namespace.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,19 +24,29 @@ FIELDS = 10
 LOOK_S = 0.05
 
 
-def write_shadows(file: Path, count: int) -> None:
-    with file.open("w") as output:
-        for number in range(count):
-            values = {f"setting{at}": (number + at) % 100 for at in range(FIELDS)}
-            times = {name: {"timestamp": 1_700_000_000 + number + at % 3} for at, name in enumerate(values)}
-            shadow = {
-                "thingName": f"lamp-{number}",
-                "state": {"desired": values, "reported": values},
-                "metadata": {"desired": times, "reported": times},
-                "version": 1 + number % 1000,
-            }
-            output.write(("," if number else "[") + json.dumps(shadow))
-        output.write("]")
+def shadows(count: int) -> Iterator[dict[str, object]]:
+    for number in range(count):
+        values = {f"setting{at}": (number + at) % 100 for at in range(FIELDS)}
+        times = {name: {"timestamp": 1_700_000_000 + number + at % 3} for at, name in enumerate(values)}
+        yield {
+            "thingName": f"lamp-{number}",
+            "state": {"desired": values, "reported": values},
+            "metadata": {"desired": times, "reported": times},
+            "version": 1 + number % 1000,
+        }
+
+
+def write_shadows(path: Path, count: int, form: str) -> None:
+    if form == "folder":
+        path.mkdir()
+        for shadow in shadows(count):
+            (path / f"{shadow.pop('thingName')}.json").write_text(json.dumps(shadow))
+        return
+    first, between, last = ("[", ",", "]") if form == "array" else ("", "\n", "\n")
+    with path.open("w") as output:
+        for number, shadow in enumerate(shadows(count)):
+            output.write((between if number else first) + json.dumps(shadow))
+        output.write(last)
 
 
 def run(endpoints: str, *words: str) -> dict[str, float]:
@@ -55,11 +66,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.device_import", description=__doc__)
     parser.add_argument("--devices", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--form", choices=("array", "lines", "folder"), default="array")
     options = parser.parse_args()
     figures: dict[str, list[dict[str, float]]] = {"import": [], "export": []}
     with tempfile.TemporaryDirectory() as folder, Bench(Path(folder)).ours() as side:
-        files = {"import": Path(folder, "shadows.json"), "export": Path(folder, "fleet.json")}
-        write_shadows(files["import"], options.devices)
+        files = {"import": Path(folder, "shadows"), "export": Path(folder, "fleet.json")}
+        write_shadows(files["import"], options.devices, options.form)
         for number in range(options.rounds):
             name = f"fleet{number}"
             run(side.endpoints, "namespace", "create", name, "--hashed", "--noevict", "--shards", "3")

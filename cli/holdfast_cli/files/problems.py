@@ -19,6 +19,17 @@ _FOREIGN = {
     ("'", "\u201c", "\u201d"): "text needs straight double quotes",
     ("True", "False", "None"): "write true, false or null",
 }
+# By how the message of Python's parser begins.
+_CAUSES = {
+    "Unterminated string": "a double quote is never closed",
+    "Extra data": "more follows the end of the value",
+    "Expecting ',' delimiter": "a comma or a closing bracket is missing",
+    "Expecting ':' delimiter": "a colon is missing after the name",
+    "Expecting property name": "a name in double quotes is missing",
+    "Expecting value": "a value is missing, or text lacks its double quotes",
+    "Invalid control character": r"text has a line break or tab: close its quotes, or write \n or \t",
+    "Invalid \\": r"a backslash in text must be written \\",
+}
 
 
 class FileError(ValueError):
@@ -73,6 +84,8 @@ class Problems:
 def cause_of(problem: json.JSONDecodeError) -> str:
     """Why a text is not JSON, in the words of its author."""
     there = problem.doc[problem.pos : problem.pos + 1]
+    if not there and problem.doc.strip():
+        return "it ends too early"
     if "property name" in problem.msg and there in _NO_NAME:
         return _NO_NAME[there]
     for starts, cause in _FOREIGN.items():
@@ -80,4 +93,4 @@ def cause_of(problem: json.JSONDecodeError) -> str:
             return cause
     if there == "]" and problem.doc[: problem.pos].rstrip().endswith(","):
         return _NO_NAME["}"]
-    return problem.msg.removesuffix(" at")
+    return next((cause for said, cause in _CAUSES.items() if problem.msg.startswith(said)), problem.msg)

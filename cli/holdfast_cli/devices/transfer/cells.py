@@ -14,7 +14,7 @@ from holdfast.errors import HoldfastError
 from holdfast_cli.devices.transfer.entries import shown
 from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import BLANKS
-from holdfast_cli.files.tables import ROUNDED, SPREADSHEET_ERRORS, TOTALS
+from holdfast_cli.files.tables import ROUNDED, TOTALS
 
 _TRUE: Final = (
     "true True TRUE WAHR VRAI VERDADERO VERO WAAR VERDADEIRO SANT SAND SANN TOSI PRAWDA PRAVDA IGAZ ИСТИНА"
@@ -22,7 +22,7 @@ _TRUE: Final = (
 _FALSE: Final = (
     "false False FALSE FALSCH FAUX FALSO ONWAAR FALSKT FALSK USANN EPÄTOSI FAŁSZ NEPRAVDA HAMIS ЛОЖЬ"
 )
-_WORDS: Final = {"null": None} | dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
+WORDS: Final = {"null": None} | dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
 _SIGNS: Final = str.maketrans({"\u2212": "-", "\xa0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'"}) | {
     ord(sign) + 0xFEE0: sign
     for sign in "0123456789.,+-"  # in full width
@@ -37,16 +37,21 @@ _NUMBERS: Final = {
 }
 _CODE: Final = re.compile(r"\+.*|-?0[0-9].*|[0-9]{1,3}(\.[0-9]{3}){2,}|[0-9]{1,3}( [0-9]{3}){2,}")
 """Telephone numbers, serial numbers and addresses are text."""
-_DIGITS_MAX: Final = 300
+_DIGITS_MAX: Final = 309  # of the greatest double
+_ERROR: Final = re.compile(r"#[¡¿]?[^\W\da-z_]{3,}(/0)?[!?]|#(NV|N/[ABD]|Н/Д|###+)")  # noqa: RUF001 - Russian
+"""Spreadsheets translate their errors: #VALUE! is #WERT! or #¡VALOR!. Hashes fill a narrow column."""
+_FORMULA: Final = re.compile(r"=[-+($]*[\w']")
 
 
 def text_of(cell: str) -> str:
     """The text in a cell. Raises RowError for what a spreadsheet has put in its place."""
     cell = cell.strip(BLANKS)
-    if cell in SPREADSHEET_ERRORS:
+    if _ERROR.fullmatch(cell):
         raise RowError(f"{cell} is an error of the spreadsheet")
     if ROUNDED.match(cell) and int(cell[-2:]) >= _ROUNDED_FROM:
         raise RowError(f"{cell} is a long number that a spreadsheet has rounded", "format the column as text")
+    if _FORMULA.match(cell):
+        raise RowError(f"{shown(cell)} is a formula", 'save its value, or write text as ="TEXT"')
     if cell.startswith('="') and cell.endswith('"'):
         return cell[2:-1].replace('""', '"')
     return str(_json(cell)) if re.fullmatch(r'"([^"\\]|\\.)*"', cell) else cell
@@ -64,8 +69,8 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
     if kind == "text":
         return text_of(cell)
     if kind == "auto":
-        if cell in _WORDS:
-            return _WORDS[cell]
+        if cell in WORDS:
+            return WORDS[cell]
         if cell.startswith(("{", "[", '"')):
             return _json(cell)
     text, digits = text_of(cell), cell.translate(_SIGNS)
@@ -118,6 +123,6 @@ def _json(cell: str) -> Any:
 
 def cell_of(value: Any) -> str:
     """What `value_of` and `text_of` read as this value. A spreadsheet never takes it for a formula."""
-    is_word = type(value) is str and value[:1].isalpha() and value.isprintable() and value not in _WORDS
+    is_word = type(value) is str and value[:1].isalpha() and value.isprintable() and value not in WORDS
     is_plain = is_word and value == value.strip(BLANKS) and value.lower().encode() not in TOTALS
     return value if is_plain else patches.dumps(value)

@@ -38,7 +38,9 @@ def register(group: click.Group) -> None:
 @click.argument(
     "paths", metavar="PATH...", nargs=-1, required=True, type=click.Path(exists=True, allow_dash=True)
 )
-@click.option("--overwrite", is_flag=True, help="Replace the documents of devices that exist.")
+@click.option(
+    "--overwrite", is_flag=True, help="In devices that exist, replace each section that the file has."
+)
 @dry_run_option
 @click.option(
     "--other-columns", "others", type=click.Choice(["desired", "reported", "labels", "skip"]),
@@ -84,10 +86,8 @@ def export_devices(
 ) -> None:
     """Writes devices to FILE, or to stdout, for `device import` or another system.
 
-    The format holdfast is a JSON array with values, versions and the times of fields. The formats of other
-    systems are JSON Lines. FILE is replaced when the export is complete, and compressed if it ends with .gz.
+    The format holdfast has values, versions and the times of fields. JSON is an array, or JSON Lines if FILE
+    ends with .jsonl. FILE is replaced when the export is complete, and compressed if it ends with .gz.
     Each document is from one moment, but not all are from the same.
     """
-    is_table = file is not None and file.name.lower().endswith((".csv", ".csv.gz"))
-    target = None if str(file) == "-" else file
-    exporting.export(options, namespace, target, form or ("csv" if is_table else "holdfast"), selection)
+    exporting.export(options, namespace, None if str(file) == "-" else file, form, selection)

@@ -11,7 +11,12 @@ from holdfast._shared.documents.patches import Json
 
 from holdfast_cli.files.problems import RowError
 
-VERSION_MAX: Final = 2**31 - 1
+MORE: Final = "more"
+"""In the JSON Lines and tables that we export, true for all devices but the last. So any cut is noticed."""
+OWN_FEATURE: Final = "holdfast"
+"""Ditto has properties only in features. This one holds our top-level fields that are no objects."""
+AZURE_NAMES: Final = frozenset(("$metadata", "$version", "$etag"))
+"""What Azure itself adds to the sections of a twin."""
 
 Remark = Callable[[str], None]
 """Reports what does not prevent the import. Equal texts are counted, so they name no device and no value."""
@@ -23,17 +28,21 @@ class Entry:
 
     Attributes:
         form: the name of its format, for people.
+        desired: None if the file does not have this section, which an overwrite then leaves alone.
+            So are `reported` and `labels`.
         version: None: the file has none.
         times: by section, ms since 1970 by JSON Pointer. One holds for all fields at or below its path.
+        is_message: it is one of a series of changes, of which the highest version counts.
     """
 
     form: str
     name: Any
-    desired: Json
-    reported: Json
-    labels: Json
+    desired: Json | None = None
+    reported: Json | None = None
+    labels: Json | None = None
     version: Any = None
     times: dict[str, dict[str, int]] = field(default_factory=dict)
+    is_message: bool = field(default=False, compare=False)
 
 
 def shown(value: object) -> str:

@@ -1,6 +1,6 @@
 """Writes devices in the formats that an import reads.
 
-Our own is a JSON array with a device in each line, so an export that is cut off anywhere is no JSON.
+Invariant: an import notices if an export was cut off, at any byte.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any, Final
 
+import click
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import SECTIONS
 from holdfast._shared.documents.patches import Json
@@ -26,20 +27,38 @@ from holdfast.devices import Device, Section
 from holdfast_cli.commands import CommandError, Options, note, note_age
 from holdfast_cli.data.client import ask_cluster
 from holdfast_cli.devices.transfer.cells import cell_of
-from holdfast_cli.devices.transfer.entries import shown
+from holdfast_cli.devices.transfer.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.files.rows import BLANKS
 from holdfast_cli.output import count_text, json_line, print_json
 from holdfast_cli.safe_files import replacing
 
 COLUMNS_MAX: Final = 16_384  # of a spreadsheet
+_NOT_WRITTEN: Final = (
+    ".tsv",
+    ".xls",
+    ".xlsx",
+    ".ods",
+    ".yaml",
+    ".yml",
+    ".xml",
+    ".zip",
+    ".tar",
+    ".tgz",
+    ".zst",
+)
 
 
-def export(options: Options, namespace: str, file: Path | None, form: str, selection: dict[str, Any]) -> None:
+def export(
+    options: Options, namespace: str, file: Path | None, form: str | None, selection: dict[str, Any]
+) -> None:
     """Writes the selected devices to a file, or to stdout. Raises CommandError."""
+    ending = Path(file.name.lower().removesuffix(".gz")).suffix if file else ""
+    if ending in _NOT_WRITTEN:
+        raise click.UsageError(f"no format ends with {ending}: take .json, .jsonl or .csv, also with .gz")
+    form = form or ("csv" if ending == ".csv" else "holdfast")
     count, ages_ms = 0, set()
 
-    async def selected(client: Client, progress: LoadProgress) -> AsyncIterator[Device]:
+    async def selected(client: Client) -> AsyncIterator[Device]:
         nonlocal count
         async for device in client.devices.list(
             **selection, stamps=form not in ("csv", "ditto"), on_doubt=lambda doubt: note(str(doubt))
@@ -48,10 +67,22 @@ def export(options: Options, namespace: str, file: Path | None, form: str, selec
             progress.show(count := count + 1)
             yield device
 
-    write = {"holdfast": _write_array, "csv": _write_table}.get(form) or _lines_of(_FOREIGN[form])
+    async def write(client: Client) -> None:
+        if form == "csv":
+            await _write_table(selected(client), output)
+        else:
+            write_json = _write_lines if ending in (".jsonl", ".ndjson") else _write_array
+            await write_json((_JSON_OF[form](device) async for device in selected(client)), output)
+
     progress = LoadProgress(None, lambda: count, "exporting", "devices")
-    with _opened(file) as output, nullcontext() if output.isatty() else progress:
-        ask_cluster(options, namespace, None, lambda client: write(selected(client, progress), output))
+    try:
+        with _opened(file) as output, nullcontext() if output.isatty() else progress:
+            ask_cluster(options, namespace, None, write)
+    except OSError as problem:
+        if isinstance(problem, BrokenPipeError):
+            raise
+        places = f"{file or 'standard output'}" + " or its rows in TMPDIR" * (form == "csv")
+        raise CommandError(f"cannot write {places}: {problem.strerror or problem}") from None
     note_age(ages_ms)
     if options.is_json and file is not None:
         print_json({"devices": count})
@@ -67,7 +98,7 @@ def _opened(file: Path | None) -> Iterator[IO[str]]:
         if file is not None:
             is_special = file.exists() and not file.is_file()
             binary = stack.enter_context(file.open("wb") if is_special else replacing(file.resolve()))
-            if file.suffix == ".gz":
+            if file.suffix.lower() == ".gz":
                 binary = stack.enter_context(gzip.GzipFile("", "wb", 6, binary))
         text = io.TextIOWrapper(binary, "utf-8", newline="")
         stack.callback(text.detach)
@@ -77,27 +108,30 @@ def _opened(file: Path | None) -> Iterator[IO[str]]:
 # ---- JSON ----
 
 
-async def _write_array(devices: AsyncIterator[Device], output: IO[str]) -> None:
+async def _write_array(devices: AsyncIterator[Json], output: IO[str]) -> None:
     before = "[\n"
     async for device in devices:
-        sections = {name: getattr(device, name) for name in SECTIONS}
-        times = {
-            name: {path: stamp.time_ms for path, stamp in section.stamps.items()}
-            for name, section in sections.items()
-        }
-        output.write(
-            before + json_line({"device": device.name, "version": device.version, **sections, "times": times})
-        )
+        output.write(before + json_line(device))
         before = ",\n"
     output.write("[]\n" if before == "[\n" else "\n]\n")
 
 
-def _lines_of(convert: Callable[[Device], Json]) -> Any:
-    async def write(devices: AsyncIterator[Device], output: IO[str]) -> None:
-        async for device in devices:
-            output.write(json_line(convert(device)) + "\n")
+async def _write_lines(devices: AsyncIterator[Json], output: IO[str]) -> None:
+    last = None
+    async for device in devices:
+        if last is not None:
+            output.write(json_line(last | {MORE: True}) + "\n")
+        last = device
+    output.write(json_line(last) + "\n" if last else "[]\n")  # an empty file would look like a failed export
 
-    return write
+
+def _ours(device: Device) -> Json:
+    sections = {name: getattr(device, name) for name in SECTIONS}
+    times = {
+        name: {path: stamp.time_ms for path, stamp in section.stamps.items()}
+        for name, section in sections.items()
+    }
+    return {"device": device.name, "version": device.version, **sections, "times": times}
 
 
 def _metadata(section: Section, stamp_of: Callable[[int], Json]) -> Json:
@@ -122,11 +156,12 @@ def _twin(device: Device) -> Json:
         moment = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
         return {"$lastUpdated": moment.replace("+00:00", "Z")}
 
+    for name in SECTIONS:
+        if reserved := getattr(device, name).keys() & AZURE_NAMES:
+            raise CommandError(f"device {shown(device.name)}: Azure reserves the name {name}/{min(reserved)}")
     properties = {}
     for name in ("desired", "reported"):
         section = getattr(device, name)
-        if reserved := section.keys() & {"$metadata", "$version", "$etag"}:
-            raise CommandError(f"device {shown(device.name)}: Azure reserves the name {name}/{min(reserved)}")
         properties[name] = {**section, "$metadata": _metadata(section, stamp), "$version": device.version}
     return {
         "deviceId": device.name,
@@ -139,13 +174,11 @@ def _twin(device: Device) -> Json:
 def _thing(device: Device) -> Json:
     features: Json = {}
     for section, part in (("reported", "properties"), ("desired", "desiredProperties")):
-        for name, values in getattr(device, section).items():
-            if type(values) is not dict:
-                raise CommandError(
-                    f"device {shown(device.name)}: {patches.where((section, name))} is no object, but Ditto"
-                    " keeps all properties in features: choose another format"
-                )
-            features.setdefault(name, {})[part] = values
+        for name, value in getattr(device, section).items():
+            if type(value) is dict and name != OWN_FEATURE:
+                features.setdefault(name, {})[part] = value
+            else:
+                patches.put(features, (OWN_FEATURE, part, name), value)
     return {
         "thingId": device.name,
         "attributes": device.labels,
@@ -154,7 +187,12 @@ def _thing(device: Device) -> Json:
     }
 
 
-_FOREIGN: Final = {"aws": _shadow, "azure": _twin, "ditto": _thing}
+_JSON_OF: Final[dict[str, Callable[[Device], Json]]] = {
+    "holdfast": _ours,
+    "aws": _shadow,
+    "azure": _twin,
+    "ditto": _thing,
+}
 
 
 # ---- tables ----
@@ -163,7 +201,7 @@ _FOREIGN: Final = {"aws": _shadow, "azure": _twin, "ditto": _thing}
 async def _write_table(devices: AsyncIterator[Device], output: IO[str]) -> None:
     """The rows wait in a temporary file until all columns are known."""
     titles: set[str] = set()
-    is_ascii = True
+    is_ascii, count = True, 0
     with tempfile.TemporaryFile("w+", encoding="utf-8") as rows:
         async for device in devices:
             row = {"device": cell_of(device.name), "version": str(device.version)}
@@ -174,15 +212,16 @@ async def _write_table(devices: AsyncIterator[Device], output: IO[str]) -> None:
             if len(titles) > COLUMNS_MAX:
                 raise CommandError(f"the devices have more than {COLUMNS_MAX} fields: choose another format")
             rows.write((line := patches.dumps(row)) + "\n")
-            is_ascii &= line.isascii()
+            is_ascii, count = is_ascii and line.isascii(), count + 1
         output.write("" if is_ascii else "\ufeff")  # without the mark, Excel would not read it as UTF-8
         fields = sorted(titles - {"device", "version"})
-        writer = csv.DictWriter(output, ["device", "version", *fields])
+        writer = csv.DictWriter(output, ["device", "version", *fields, *[MORE] * bool(count)])
         writer.writeheader()
         rows.seek(0)
-        writer.writerows(map(json.loads, rows))
+        for number, line in enumerate(rows, 1):
+            writer.writerow(json.loads(line) | {MORE: cell_of(number < count)})
 
 
 def _title(path: str) -> str:
-    """An import would cut off blanks, and take what follows a colon for the type."""
-    return f"{path}:auto" if ":" in path or path != path.strip(BLANKS) else path
+    """Without quotes, an import would cut off blanks, and take what follows a colon for the type."""
+    return path if path.isprintable() and ":" not in path and not path.endswith(" ") else patches.dumps(path)

@@ -9,20 +9,31 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json
 
-from holdfast_cli.devices.transfer.entries import Entry, Remark, labels_of, object_at, shown
+from holdfast_cli.devices.transfer import times
+from holdfast_cli.devices.transfer.entries import (
+    AZURE_NAMES,
+    MORE,
+    OWN_FEATURE,
+    Entry,
+    Remark,
+    labels_of,
+    object_at,
+    shown,
+)
 from holdfast_cli.files.problems import RowError
 
+_ROWS: Final = ("things", "items", "devices")
+_NEXT_PAGE: Final = ("nextToken", "NextToken", "cursor", "nextPageOffset")
 PAGE: Final = re.compile(
-    r'\{\s*(?:"(?:nextToken|cursor|nextPageOffset)"\s*:\s*(?:"[^"]*"|[-\w]+)\s*,\s*)*"(?:things|items)"\s*:\s*\['
+    rf'\{{\s*(?:"(?:{"|".join(_NEXT_PAGE)})"\s*:\s*(?:"[^"]*"|[-\w]+)\s*,\s*)*"(?:{"|".join(_ROWS)})"\s*:\s*\['
 )
-"""The beginning of the results of a search in AWS or Ditto."""
+"""The beginning of an object around an array of devices, such as the results of a search in AWS or Ditto."""
 
 _SECTIONS: Final = ("desired", "reported")
 _NAMES: Final = ("thingName", "thing_name", "thing", "device", "deviceId", "name", "id")
@@ -55,12 +66,13 @@ class Formats:
 
     Attributes:
         decoder: refuses a name that is given twice, and reports numbers that lose digits.
+        is_more_announced: the last device was not the last of our export.
     """
 
     def __init__(self, remark: Remark) -> None:
         self._remark = remark
         self._pages_go_on: set[bool] = set()
-        self._has_rounded = False
+        self._has_rounded = self.is_more_announced = False
         self.decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_float=self._float)
 
     @property
@@ -75,8 +87,17 @@ class Formats:
         """
         if type(value) is not dict:
             raise RowError("a device must be a JSON object", f"not {shown(value)}")
+        self.is_more_announced = value.get(MORE) is True
+        yield from self._recognised(value, name_of_file)
+        if self._has_rounded:
+            self._has_rounded = False
+            self._remark("rounded: numbers with more digits than a double has")
+
+    def _recognised(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
         keys = value.keys()
-        if keys & {"things", "items"} and not keys & {*_NAMES, "thingId"}:
+        if type(value.get("devices")) is dict and not keys & {*_NAMES, "thingId"}:
+            yield from self._hub(value)
+        elif keys & _ROWS and not keys & {*_NAMES, "thingId"}:
             yield from self._page(value)
         elif keys & {"shadow", "thingName", "current", "payload"} or type(value.get("state")) is dict:
             yield from self._shadows(value, name_of_file)
@@ -93,14 +114,10 @@ class Formats:
             yield from self._shadows(value, name_of_file)
         else:
             raise _unknown(value)
-        if self._has_rounded:
-            self._has_rounded = False
-            self._remark("rounded: numbers with more digits than a double has")
 
     def _page(self, page: Json) -> Iterator[Entry]:
-        goes_on = page.get("nextToken") or page.get("cursor") or page.get("nextPageOffset", -1) != -1
-        self._pages_go_on.add(bool(goes_on))
-        rows = page.get("things") or page.get("items") or []
+        self._pages_go_on.add(any(page.get(name) not in (None, "", -1) for name in _NEXT_PAGE))
+        rows: Any = next(filter(None, map(page.get, _ROWS)), [])
         if type(rows) is not list:
             raise RowError("the results of a search must be an array")
         for row in rows:
@@ -115,7 +132,7 @@ class Formats:
 
     def _leave_out(self, value: Json, known: Iterable[str]) -> None:
         for name in sorted(value.keys() - known):
-            if _holds_something(value[name]):
+            if name != MORE and _holds_something(value[name]):
                 self._remark(f"left out: {patches.printable(name[:60])}")
 
     # ---- AWS ----
@@ -123,31 +140,44 @@ class Formats:
     def _shadows(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
         """Of get-thing-shadow, a message of update/documents, or a thing in the fleet index."""
         self._leave_out(value, _OF_SHADOWS)
-        name, labels = _name_of_shadow(value), labels_of(object_at(value, "attributes"))
+        name, labels = _name_of_shadow(value), _labels(value, "attributes")
         if name is None:
             name = no_name() if value.keys() & _NAMES else name_of_file()
         shadow = value.get("shadow") or value.get("payload") or value
         if type(shadow) is str:
             try:
                 shadow = self.decoder.decode(shadow)
-            except json.JSONDecodeError as problem:
+            except ValueError as problem:
                 raise RowError(f"the shadow of {shown(name)} is not JSON", str(problem)) from None
         if type(shadow) is not dict:
             raise RowError(f"the shadow of {shown(name)} must be a JSON object", f"not {shown(shadow)}")
         named = object_at(shadow, "name") if shadow is not value and "state" not in shadow else {}
-        if "current" in shadow:
+        if is_message := "current" in shadow:
             shadow = object_at(shadow, "current")
         if shadow.keys() & {"state", *_SECTIONS} or (shadow is not value and "version" in shadow):
-            yield _shadow(name, shadow, labels)
+            yield _shadow(name, shadow, labels, is_message=is_message)
         elif shadow.keys() - (_OF_REGISTRY if shadow is value else ("name", "hasDelta")):
             raise _unknown(shadow)
         elif not named:
-            self._remark("things without a shadow get an empty document")
-            yield Entry("AWS thing", name, {}, {}, labels)
+            self._remark("things without a shadow bring only their attributes")
+            yield Entry("AWS thing", name, labels=labels)
         for each in named:
             yield _shadow(f"{name}/{each}", object_at(named, each), labels)
 
     # ---- Azure ----
+
+    def _hub(self, hub: Json) -> Iterator[Entry]:
+        """Of `az iot hub state export`: devices by name, each with its twin and its modules."""
+        self._leave_out(hub, ("devices",))
+        for name in (devices := hub["devices"]):
+            device = object_at(devices, name)
+            if "twin" not in device:
+                raise RowError(f"devices has {shown(name)} without a twin", "make devices an array")
+            self._leave_out(device, ("twin", "identity", "modules"))
+            yield self._twin({**object_at(device, "identity"), **object_at(device, "twin"), "deviceId": name})
+            for module in (modules := object_at(device, "modules")):
+                twin = object_at(object_at(modules, module), "twin")
+                yield self._twin({**twin, "deviceId": name, "moduleId": module})
 
     def _twin(self, twin: Json) -> Entry:
         """Of a twin, a query that selects parts of one, or a line of the export job."""
@@ -161,17 +191,19 @@ class Formats:
             self._remark("disabled in Azure, and imported all the same: give them no credentials")
         if twin.get("moduleId") and type(name) is str:
             name = f"{name}/{twin['moduleId']}"
-        tags = {tag: value for tag, value in object_at(twin, "tags").items() if tag != "$etag"}
-        entry = Entry("Azure twin", name, {}, {}, labels_of(tags))
+        entry = Entry("Azure twin", name, labels=_labels(twin, "tags"))
+        if entry.labels:
+            entry.labels.pop("$etag", None)
         properties, versions = object_at(twin, "properties"), [twin.get("version")]
         self._leave_out(properties, _SECTIONS)
         for section in _SECTIONS:
+            if section not in (properties or twin):
+                self._remark(f"the twin comes without its {section} properties")
+                continue
             given = object_at(properties or twin, section)
-            values = {
-                key: value for key, value in given.items() if key not in ("$metadata", "$version", "$etag")
-            }
+            values = {key: value for key, value in given.items() if key not in AZURE_NAMES}
             setattr(entry, section, values)
-            entry.times[section] = _times(values, given.get("$metadata"), _azure_time)
+            entry.times[section] = times.of_fields(values, given.get("$metadata"), times.of_azure)
             versions.append(given.get("$version"))
         # Firmware may compare any of the three, so the highest is kept. One that is no number gets refused.
         known = [each for each in versions if each is not None]
@@ -182,16 +214,17 @@ class Formats:
 
     def _thing(self, thing: Json) -> Entry:
         self._leave_out(thing, _OF_THINGS)
-        labels = labels_of(object_at(thing, "attributes"))
-        entry = Entry("Ditto thing", thing["thingId"], {}, {}, labels, thing.get("_revision"))
-        features = object_at(thing, "features")
-        for name in features:
-            self._leave_out(feature := object_at(features, name), ("properties", "desiredProperties"))
-            if values := object_at(feature, "desiredProperties"):
-                entry.desired[name] = values
-            if values := object_at(feature, "properties"):
-                entry.reported[name] = values
-        if modified_ms := _iso_ms(thing.get("_modified")):
+        entry = Entry("Ditto thing", thing["thingId"], labels=_labels(thing, "attributes"))
+        entry.version = thing.get("_revision")
+        if "features" in thing:
+            entry.desired, entry.reported = {}, {}
+            parts = {"desiredProperties": entry.desired, "properties": entry.reported}
+            for name in (features := object_at(thing, "features")):
+                self._leave_out(feature := object_at(features, name), parts)
+                for part, section in parts.items():
+                    if feature.get(part) is not None:
+                        _add_feature(section, name, object_at(feature, part))
+        if modified_ms := times.of_text(thing.get("_modified")):
             entry.times = {section: {"": modified_ms} for section in (*_SECTIONS, "labels")}
         return entry
 
@@ -200,12 +233,12 @@ class Formats:
     def _ours(self, value: Json) -> Entry:
         """Of `device export`, or `device list` or `show` with -o json."""
         self._leave_out(value, _OF_OURS)
-        desired, reported, labels = (object_at(value, section) for section in (*_SECTIONS, "labels"))
-        entry = Entry("Holdfast device", value["device"], desired, reported, labels, value.get("version"))
-        for section in (*_SECTIONS, "labels"):
+        entry = Entry("Holdfast device", value["device"], version=value.get("version"))
+        for section in value.keys() & {*_SECTIONS, "labels"}:
+            setattr(entry, section, object_at(value, section))
             stamps = object_at(object_at(value, "stamps"), section)
-            times = {path: object_at(stamps, path).get("time_ms") for path in stamps}
-            entry.times[section] = object_at(object_at(value, "times"), section) or times  # type: ignore[assignment]
+            of_stamps: Json = {path: object_at(stamps, path).get("time_ms") for path in stamps}
+            entry.times[section] = object_at(object_at(value, "times"), section) or of_stamps
         return entry
 
 
@@ -231,6 +264,17 @@ def _holds_something(value: Any) -> bool:
     return any(map(_holds_something, value.values())) if type(value) is dict else value not in (None, "", [])
 
 
+def _labels(value: Json, name: str) -> Json | None:
+    return labels_of(object_at(value, name)) if name in value else None
+
+
+def _add_feature(section: Json, name: str, properties: Json) -> None:
+    added = properties if name == OWN_FEATURE else {name: properties}
+    if twice := section.keys() & added.keys():
+        raise RowError(f"{shown(min(twice))} is a feature, and a property of the feature {OWN_FEATURE}")
+    section |= added
+
+
 def _unknown(value: Json) -> RowError:
     if said := value.get("message") or value.get("Message"):
         return RowError("this is an error message, not a device", shown(said))
@@ -254,7 +298,7 @@ def _name_of_shadow(value: Json) -> Any:
     return f"{name}/{shadow}" if shadow else name
 
 
-def _shadow(name: Any, shadow: Json, labels: Json) -> Entry:
+def _shadow(name: Any, shadow: Json, labels: Json | None, *, is_message: bool = False) -> Entry:
     state = object_at(shadow, "state") if "state" in shadow else shadow
     if state is not shadow and (others := state.keys() - {*_SECTIONS, "delta"}):
         raise RowError(
@@ -263,42 +307,8 @@ def _shadow(name: Any, shadow: Json, labels: Json) -> Entry:
         )
     desired, reported = object_at(state, "desired"), object_at(state, "reported")
     metadata = object_at(shadow, "metadata")
-    times = {
-        "desired": _times(desired, metadata.get("desired"), _aws_time),
-        "reported": _times(reported, metadata.get("reported"), _aws_time),
+    changed = {
+        "desired": times.of_fields(desired, metadata.get("desired"), times.of_aws),
+        "reported": times.of_fields(reported, metadata.get("reported"), times.of_aws),
     }
-    return Entry("AWS shadow", name, desired, reported, labels, shadow.get("version"), times)
-
-
-def _times(values: Json, metadata: Any, time_of: Callable[[Any], int], above: str = "") -> dict[str, int]:
-    """The time of each field, from metadata that have the shape of the values."""
-    found: dict[str, int] = {}
-    for name, value in values.items() if type(metadata) is dict else ():
-        path = f"{above}/{name.replace('~', '~0').replace('/', '~1')}"
-        if type(value) is dict and value:
-            found |= _times(value, metadata.get(name), time_of, path)
-        elif time_ms := time_of(metadata.get(name)):
-            found[path] = time_ms
-    return found
-
-
-def _aws_time(metadata: Any) -> int:
-    """An array has a time for each value in it. 0: there is none."""
-    if type(metadata) is dict:
-        if type(seconds := metadata.get("timestamp")) is int:
-            return 1000 * seconds
-        metadata = list(metadata.values())
-    return max(map(_aws_time, metadata), default=0) if type(metadata) is list else 0
-
-
-def _azure_time(metadata: Any) -> int:
-    return _iso_ms(metadata.get("$lastUpdated")) if type(metadata) is dict else 0
-
-
-def _iso_ms(text: Any) -> int:
-    """0: it is no time, or the year 1, by which Azure says never."""
-    try:
-        moment = datetime.fromisoformat(text)
-    except (TypeError, ValueError):
-        return 0
-    return max(0, round(1000 * moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))
+    return Entry("AWS shadow", name, desired, reported, labels, shadow.get("version"), changed, is_message)

@@ -56,19 +56,15 @@ _OUTCOMES: Final = {
     _RESULT.RESULT_CREATED: "created", _RESULT.RESULT_REPLACED: "replaced",
     _RESULT.RESULT_UNCHANGED: "unchanged", _RESULT.RESULT_KEPT: "kept",
 }  # fmt: skip
-_AGAIN: Final = "Run the same command again to go on"
+_AZURE_LIST_DEFAULT: Final = 1000
 
 
 class Import:
     """One run of `holdfast device import`."""
 
     def __init__(self, options: Options, namespace: str, *, overwrite: bool, dry_run: bool) -> None:
-        self._options, self._namespace, self._overwrite, self._dry_run = (
-            options,
-            namespace,
-            overwrite,
-            dry_run,
-        )
+        self._options, self._namespace = options, namespace
+        self._overwrite, self._dry_run = overwrite, dry_run
         self._sources: Sources
         self._remarks: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
@@ -136,6 +132,8 @@ class Import:
                 lines.append(f"and {'at least ' * (len(mistakes) == MISTAKES_MAX)}{more} more")
             text = "\n".join([*lines, "Nothing was imported"])
             raise CommandError(text, EXIT_REFUSED, invalid("file", mistakes[0]))
+        if staging.forms["Azure twin"] == _AZURE_LIST_DEFAULT:
+            self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you say --top -1")
 
     # ---- writing ----
 
@@ -147,7 +145,7 @@ class Import:
                     self._options, self._namespace, None, lambda client: self._send(client, staging, progress)
                 )
         except InterruptedCommandError:
-            text = f"interrupted after {self._counts.total()} of {total} devices. {_AGAIN}"
+            text = f"interrupted after {self._counts.total()} of {total} devices. Run it again to go on"
             raise InterruptedCommandError(text, EXIT_ERROR if self._dry_run else EXIT_UNKNOWN) from None
         if not failures:
             return
@@ -159,7 +157,9 @@ class Import:
         else:
             code = EXIT_ERROR
         done = f"Stopped after {self._counts.total()} of {total} devices, each of which is whole"
-        raise CommandError(f"{where}: {cause}\n{done}. {_AGAIN}", code, cause)
+        raise CommandError(
+            f"{where}: {cause}\n{done}. When the cause is gone, run it again to go on", code, cause
+        )
 
     async def _send(
         self, client: Client, staging: Staging, progress: LoadProgress

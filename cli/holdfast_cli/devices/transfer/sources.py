@@ -13,7 +13,7 @@ from typing import BinaryIO, Final, NamedTuple
 from holdfast._shared.documents import patches
 from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
-from holdfast_cli.devices.transfer.entries import Entry, Remark, shown
+from holdfast_cli.devices.transfer.entries import MORE, Entry, Remark, shown
 from holdfast_cli.devices.transfer.formats import PAGE, Formats, no_name
 from holdfast_cli.devices.transfer.spreadsheets import Spreadsheet, TableOptions
 from holdfast_cli.files import json_rows, layout
@@ -27,7 +27,9 @@ _FIRST_BLOCK_PAUSE_S: Final = 3600.0  # nothing is written before the end, so th
 _JSON_BEGINS: Final = re.compile(r"\s*[\[{]")
 _ENDINGS: Final = re.compile(r"(\.shadow)?(\.(json|jsonl|ndjson|txt|csv|tsv))?(\.gz)?\Z", re.IGNORECASE)
 _ENDINGS_TEXT: Final = ".json, .jsonl, .ndjson, .txt, .csv, .tsv or .gz"
-_THING_NAME: Final = re.compile(r"[\w:-]+(/[\w:-]+)?", re.ASCII)
+# TextLines gives bytes that are no text as surrogates.
+_HALF_CHARACTER_AT_END: Final = re.compile(r"[^\ud800-\udfff]*[\ud800-\udfff]{1,3}\Z")
+_COPY_OR_ESCAPED: Final = re.compile(r"[ ()]|%[0-9A-Fa-f]{2}")  # AWS allows none of these in a name
 
 
 class Mistake(NamedTuple):
@@ -72,7 +74,10 @@ class Sources:
                 self.place = patches.printable(given)
                 yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
         if self._formats.lacks_last_page:
-            self._remark("incomplete: each page of the search names a further one, so the last is missing")
+            yield Mistake(
+                "each page of the search names a further one, so the export is cut off: add the other pages."
+                " To import only these, take their arrays with jq '.things // .items'"
+            )
 
     def _files_in(self, folder: str, *, is_nested: bool = False) -> Iterator[tuple[str, bool]]:
         for name in sorted(os.listdir(folder)):  # noqa: PTH208 - a Path for each of 100,000 files takes 30 MB
@@ -82,10 +87,12 @@ class Sources:
                 self._remark("left out: hidden files")
             elif path.is_dir() and not path.is_symlink():
                 yield from self._files_in(str(path), is_nested=True)
-            elif path.is_file() and (_stem(name) != name or "." not in name):
+            elif _stem(name) == name and "." in name:
+                self._remark(f"left out: files that do not end with {_ENDINGS_TEXT}")
+            elif path.is_file() or not path.exists():  # a broken link is a mistake, which opening reports
                 yield str(path), is_nested
             else:
-                self._remark(f"left out: files that do not end with {_ENDINGS_TEXT}")
+                self._remark("left out: links to folders, and what is no regular file")
 
     def _read(self, file: BinaryIO, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
         lines = TextLines(file, encoding=self._encoding, packing_max=_PACKING_MAX)
@@ -94,11 +101,8 @@ class Sources:
         if not first:
             raise FileError("it is empty: has the export failed?")
         before = self.bytes_read
-        for item in (
-            self._of_json(lines, block, shadow_name)
-            if layout.is_json(first)
-            else self._of_table(lines, block)
-        ):
+        is_json = layout.is_json(first) or first.startswith(("//", "/*", "```json"))  # to name that cause
+        for item in self._of_json(lines, block, shadow_name) if is_json else self._of_table(lines, block):
             self.bytes_read = before + lines.bytes_read
             yield item
 
@@ -115,6 +119,7 @@ class Sources:
         head = "".join(block).lstrip(BLANKS)
         has_many = head.startswith("[") or PAGE.match(head)
         lines.read_in_pieces()
+        self._formats.is_more_announced = False
         values = json_rows.across_lines(_blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
         for number, found in enumerate(values, 1):
             self.place = f"{shown_file}: line {found[0]}" + f", entry {number}" * (found[0] == line_before)
@@ -133,6 +138,10 @@ class Sources:
                 yield Mistake(str(problem))
             except RecursionError:
                 yield Mistake(f"it has more than {patches.LEVELS_MAX} levels")
+        if self._formats.is_more_announced:
+            yield Mistake(
+                f'the file is cut off: its last device has "{MORE}": true. If it is whole, remove that'
+            )
 
 
 class _ShadowName:
@@ -156,8 +165,12 @@ class _ShadowName:
                     "import its folder directly for the first, or add thingName and shadowName",
                 )
             name = f"{thing}/{name}"
-        if not _THING_NAME.fullmatch(name):
-            self._remark("named after a file whose name AWS would not allow for a thing")
+        if _COPY_OR_ESCAPED.search(name):
+            raise RowError(
+                f"the shadow is named after its file, but no thing can be called {shown(name)}",
+                "if the file is a copy, remove it; otherwise rename it, or add thingName",
+            )
+        self._remark("a shadow without thingName is named after its file")
         return name
 
 
@@ -168,7 +181,10 @@ def _stem(name: str) -> str:
 def _checked(lines: TextLines) -> Iterator[str]:
     for line in lines:
         if not line.isascii() and (problem := undecoded(line, lines.encoding)):
-            raise FileError(f"line {max(1, lines.line)}: {problem}, or name its code page with --encoding")
+            place = f"line {max(1, lines.line)}"
+            if _HALF_CHARACTER_AT_END.match(line) and not next(lines, ""):
+                raise FileError(f"{place}: the file ends inside a character: it is cut off, or is not UTF-8")
+            raise FileError(f"{place}: {problem}, or name its code page with --encoding")
         yield line
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared.documents import patches
 
 from holdfast_cli.devices.transfer import cells
-from holdfast_cli.devices.transfer.entries import Entry, Remark, labels_of, shown
+from holdfast_cli.devices.transfer.entries import AZURE_NAMES, MORE, Entry, Remark, labels_of, shown
 from holdfast_cli.files import layout, tables
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.problems import FileError, RowError
@@ -24,11 +24,10 @@ _SECTIONS: Final = {
 _FIELD: Final = re.compile(
     rf"/?(?:(?:state|properties)[./])?({'|'.join(_SECTIONS)})(?:([./])(.*))?", re.IGNORECASE | re.DOTALL
 )
-_KIND: Final = re.compile(r"(.*):(text|number|auto)", re.IGNORECASE | re.DOTALL)
+_KIND: Final = re.compile(r"(.*):(text|number)", re.IGNORECASE | re.DOTALL)
 _SECRET: Final = re.compile(
     "authentication|(primary|secondary|symmetric|private|sharedaccess)key|connectionstring"
 )
-_OF_AZURE: Final = ("$metadata", "$version", "$etag")
 
 
 class TableOptions(NamedTuple):
@@ -40,7 +39,7 @@ class TableOptions(NamedTuple):
 
 
 class _Column(NamedTuple):
-    """role: a section, device, version, or skip. path: within the section."""
+    """role: a section, device, version, more, or skip. path: within the section."""
 
     title: str
     role: str
@@ -64,8 +63,10 @@ class Spreadsheet:
         self._options, self._remark = options, remark
         self._decimal = {"point": ".", "comma": ",", None: ""}[options.decimal]
         self._columns: list[_Column] = []
+        self._sections: set[str] = set()  # that have a column
         self._types: dict[str, set[type]] = {}
         self._has_line_end = True
+        self._lacks_last_row = False
 
     def entries(self, lines: Iterable[str]) -> Iterator[tuple[int, Entry] | BadRow]:
         """Each row with its line. Raises FileError."""
@@ -83,11 +84,19 @@ class Spreadsheet:
                     yield line, self._entry(row)
             except RowError as problem:
                 yield bad_row(line, problem)
+        self._check_end()
         for title, types in self._types.items():
             if str in types and types & {int, float}:
                 self._remark(
                     f"the column {shown(title)} has numbers and text: :text after its name makes all text"
                 )
+
+    def _check_end(self) -> None:
+        if self._lacks_last_row:
+            raise FileError(
+                f"the table is cut off: no row has false in the column {MORE}. If you have removed rows,"
+                " remove that column too"
+            )
         if not self._has_line_end:
             self._remark("the last line of a table has no line end: check that it is whole")
 
@@ -102,9 +111,15 @@ class Spreadsheet:
         """Whether another file follows, which was joined to the first."""
         titles = [column.title for column in self._columns if column.title]
         name = next((column.title for column in self._columns if column.role == "device"), None)
-        return name in row and sum(title in row for title in titles) >= min(2, len(titles))
+        if name not in row or any(map(str.isdigit, row)):
+            return False
+        return sum(title in row for title in titles) >= min(2, len(titles))
 
     def _read_header(self, line: int, titles: Sequence[str]) -> None:
+        if not self._has_line_end:
+            raise FileError(f"line {line}: the file ends inside the column names: it is cut off")
+        self._check_end()
+        self._lacks_last_row = MORE in titles
         simple = [plain(title) for title in titles]
         name_at = next((simple.index(name) for name in _NAMES if name in simple), None)
         has_sections = any(map(_FIELD.fullmatch, titles))
@@ -112,6 +127,7 @@ class Spreadsheet:
             _Column(title, "device") if at == name_at else self._column(line, title, has_sections)
             for at, title in enumerate(titles)
         ]
+        self._sections = {column.role for column in self._columns} & {*_SECTIONS.values()}
         seen: dict[object, str] = {}
         for title, role, path, _ in self._columns:
             if role == "skip" and title:
@@ -122,13 +138,13 @@ class Spreadsheet:
 
     def _column(self, line: int, title: str, has_sections: bool) -> _Column:
         typed = _KIND.fullmatch(title)
-        name, kind = (typed[1], typed[2].lower()) if typed else (title, "auto")
+        name, kind = (typed[1], typed[2].lower()) if typed else (cells.text_of(title), "auto")
         if field := _FIELD.fullmatch(name):
             role, path = _SECTIONS[field[1].lower()], _path(field[3], field[2]) if field[2] else ()
-            is_bookkeeping = field[2] == "." and path[0] in _OF_AZURE
+            is_bookkeeping = field[2] == "." and path[0] in AZURE_NAMES
             return _Column(title, "skip" if is_bookkeeping else role, path, kind)
-        if plain(title) == "version":
-            return _Column(title, "version")
+        if plain(title) == "version" or title == MORE:
+            return _Column(title, plain(title))
         is_note = has_sections and self._options.others is None and not re.search("[./]", name)
         if not title or is_note or _SECRET.search(plain(name)) or self._options.others == "skip":
             return _Column(title, "skip")
@@ -149,7 +165,9 @@ class Spreadsheet:
             raise RowError(
                 f"more cells than the {len(columns)} columns", "quote a cell that has the separator"
             )
-        entry = Entry("row", "", {}, {}, {})
+        entry = Entry("row", "")
+        for section in self._sections:
+            setattr(entry, section, {})
         for column, cell in zip(columns, row, strict=False):
             try:
                 if cell:
@@ -158,7 +176,9 @@ class Spreadsheet:
                 raise RowError(f"column {shown(column.title)}", str(problem)) from None
         if len(row) == 1 < len(columns):
             raise RowError(f"{shown(row[0])} is no row", "it has no separator")
-        entry.labels = labels_of(entry.labels)
+        if not entry.name:
+            raise RowError("the row names no device", "remove it if it has units or remarks")
+        entry.labels = entry.labels and labels_of(entry.labels)
         return entry
 
     def _take(self, entry: Entry, column: _Column, cell: str) -> None:
@@ -170,6 +190,8 @@ class Spreadsheet:
             if not re.fullmatch("[0-9]{1,20}", cell):
                 raise RowError(f"{shown(cell)} is no version of a document", "call firmware reported/version")
             entry.version = int(cell)
+        elif column.role == MORE:
+            self._lacks_last_row &= cells.WORDS.get(cell) is not False
         elif column.role != "skip":
             kind = "text" if column.role == "labels" and column.path else column.kind
             value = cells.value_of(cell, kind, self._decimal, has_commas=self._dialect.separator == ",")

@@ -14,10 +14,11 @@ from typing import Any, Final
 
 from holdfast._shared.documents import methods, patches, schema
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_cli.devices.transfer.entries import VERSION_MAX, Entry, Remark, shown
+from holdfast_cli.devices.transfer.entries import Entry, Remark, shown
 from holdfast_cli.files.problems import RowError
 
 _DAY_MS: Final = 86_400_000
@@ -37,7 +38,9 @@ class Staging:
         self.forms: Counter[str] = Counter()
         # The empty name makes a file that is gone when the process ends, however it ends.
         self._database = sqlite3.connect("", check_same_thread=False)
-        self._database.execute("CREATE TABLE devices (name TEXT UNIQUE, place TEXT, request BLOB)")
+        self._database.execute(
+            "CREATE TABLE devices (name TEXT UNIQUE, place TEXT, request BLOB, message_version INTEGER)"
+        )
 
     def close(self) -> None:
         self._database.close()
@@ -47,20 +50,26 @@ class Staging:
         if type(entry.name) is not str or not entry.name:
             raise RowError("a device needs a name that is text", f"not {shown(entry.name)}")
         try:
-            request = self._request(entry).SerializeToString()
-            self._database.execute("INSERT INTO devices VALUES (?, ?, ?)", (entry.name, place, request))
+            request = self._request(entry)
         except HoldfastError as problem:
             raise RowError(f"device {shown(entry.name)}", problem.message) from None
         except UnicodeError:
             raise RowError(f"device {shown(entry.name)} has half a character (a lone surrogate)") from None
         except RecursionError:
             raise RowError(f"device {shown(entry.name)} has more than {patches.LEVELS_MAX} levels") from None
-        except sqlite3.IntegrityError:
-            first = self._database.execute(
-                "SELECT place FROM devices WHERE name = ?", (entry.name,)
-            ).fetchone()
-            raise RowError(f"device {shown(entry.name)} is given twice", f"first in {first[0]}") from None
-        self.forms[entry.form] += 1
+        version = request.document.version if entry.is_message else 0
+        row = entry.name, place, request.SerializeToString(), version
+        if self._database.execute("INSERT OR IGNORE INTO devices VALUES (?, ?, ?, ?)", row).rowcount:
+            self.forms[entry.form] += 1
+            return
+        first_place, first_version = self._database.execute(
+            "SELECT place, message_version FROM devices WHERE name = ?", (entry.name,)
+        ).fetchone()
+        if not (version and first_version):
+            raise RowError(f"device {shown(entry.name)} is given twice", f"first in {first_place}")
+        self._remark("left out: messages about a device other than that with the highest version")
+        if version > first_version:
+            self._database.execute("REPLACE INTO devices VALUES (?, ?, ?, ?)", row)
 
     def __iter__(self) -> Iterator[tuple[str, pb.DevicesImportRequest]]:
         """Each request with its place, in the order of the files."""
@@ -74,21 +83,23 @@ class Staging:
             self._remark("names that begin or end with blanks keep them")
         if isinstance(version, str | float) and re.fullmatch(r"[0-9]{1,10}(\.0)?", str(version)):
             version = int(float(version))
-        if version is not None and not (type(version) is int and 0 <= version <= VERSION_MAX):
+        if version is not None and not (type(version) is int and 0 <= version <= IMPORTED_VERSION_MAX):
             raise RowError(
                 f"device {shown(entry.name)}",
-                f"version must be from 0 to {VERSION_MAX}, not {shown(version)}",
+                f"version must be from 0 to {IMPORTED_VERSION_MAX}, not {shown(version)}",
             )
         request.document.version = version or 0
         for name in SECTIONS:
             values, section = getattr(entry, name), getattr(request.document, name)
+            if values is None:
+                continue
             text = patches.dumps(values)
             if "null" in text and (without := patches.merged({}, values)) != values:
                 self._remark("left out: fields that are null")
                 values, text = without, patches.dumps(without)
+            section.json = text
             if values:
                 patches.patch_of(text, name)
-                section.json = text
                 self._add_times(section, values, entry.times.get(name, {}))
             if values and name == "desired" and self._rules:
                 schema.check(self._rules, values)

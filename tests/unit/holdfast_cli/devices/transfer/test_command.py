@@ -9,6 +9,7 @@ from holdfast.errors import Reason, error
 from holdfast_cli.devices.transfer import importing
 
 from tests.unit.holdfast_cli.console import Console
+from tests.unit.holdfast_cli.devices.transfer.test_sources import read
 
 SHADOW = {
     "thingName": "lamp",
@@ -20,6 +21,8 @@ VALUES = {
     "a/b~": 1.234, "t:text": "1.10", "blank ": " x", "formula": "=1+1", "word": "WAHR",
     "empty": "", "none": {},
     "list": [1, None, {"a": "\n"}], "big": 2**70, "small": 1e-07, "ünï": 'a,b;"c"\u2028', "on": False,
+    "a\nb,c\nd,e\n": 1,
+    "title": "device", "other title": "version", "colour": "#FF0000", "huge": 2**1023,
 }  # fmt: skip
 
 
@@ -105,23 +108,24 @@ def test_an_import_stops_at_a_failure_of_the_cluster_and_can_go_on(console, monk
     assert console.json("device", "import", "-", stdin=fleet)["created"] == 8
 
 
+@pytest.mark.parametrize("name", ["fleet.gz", "fleet.jsonl"])
 @pytest.mark.parametrize("form", ["holdfast", "csv", "aws", "azure", "ditto"])
-def test_an_export_is_imported_as_it_was(console, form, tmp_path):
+def test_an_export_is_imported_as_it_was(console, form, name, tmp_path):
     """Also values and names that look like something else. Our own format keeps the times too."""
     labels = {"a/b": "007", "c": "", "d": '"x"'}
     fleet = [
         {
-            "device": name,
+            "device": device,
             "version": 5,
-            "desired": {"f": VALUES},
+            "desired": {"f": VALUES, "holdfast": {"a": 1}, **VALUES},
             "reported": {"f": {"a": 1}},
             "labels": labels,
         }
         | {"times": {"desired": {"/f/on": 1234}}}
-        for name in ("Total", "007", ' a,"b"', "device")
+        for device in ("Total", "007", ' a,"b"', "device")
     ]
     assert console.run("device", "import", "-", stdin=json.dumps(fleet)).exit_code == 0
-    file, other = str(tmp_path / "fleet.gz"), Console()
+    file, other = str(tmp_path / name), Console()
 
     assert console.json("device", "export", file, "--format", form) == {"devices": 4}
     done = other.run("device", "import", file)
@@ -133,22 +137,66 @@ def test_an_export_is_imported_as_it_was(console, form, tmp_path):
     assert json.dumps(after, sort_keys=True) == json.dumps(before, sort_keys=True)
 
 
-def test_an_export_selects_and_is_refused_if_it_is_cut_between_two_lines(console):
-    """JSON Lines would look whole."""
+@pytest.mark.parametrize(
+    "words", ["fleet.json", "fleet.jsonl", "fleet.csv", "fleet.csv.gz", "fleet.jsonl --format ditto"]
+)
+def test_an_export_that_is_cut_at_any_byte_is_refused(console, tmp_path, words):
+    """Also between two lines. Only the last line end may be missing."""
+    name, *form = words.split()
+    fleet = [{"device": device, "desired": {"ü": 80}} for device in "ab"]
+    console.run("device", "import", "-", stdin=lines(*fleet))
+    console.run("device", "export", str(file := tmp_path / name), *form)
+    data = file.read_bytes()
+
+    for size in range(len(data.rstrip(b"\r\n"))):
+        file.write_bytes(data[:size])
+        assert read(file)[1], data[:size]
+
+
+@pytest.mark.parametrize("name", ["fleet.json", "fleet.jsonl", "fleet.csv"])
+def test_an_export_selects_and_may_be_empty(console, tmp_path, name):
+    """That is not taken for a cut."""
     console.run("device", "import", "-", stdin=lines(SHADOW, {"device": "fan", "desired": {"level": 1}}))
+    file = str(tmp_path / name)
 
-    text = console.run("device", "export", "--where", "desired/level>5").stdout
-
-    assert [each["device"] for each in json.loads(text)] == ["lamp"]
-    assert "cut off" in console.run("device", "import", "-", stdin=text.removesuffix("]\n")).stderr
+    for level, devices in ((5, 1), (500, 0)):
+        console.run("device", "export", file, "--where", f"desired/level>{level}")
+        assert console.json("device", "import", file)["devices"] == devices
 
 
 def test_an_export_that_fails_leaves_the_earlier_file(console, tmp_path):
     """And no other."""
-    console.run("device", "import", "-", stdin=lines(SHADOW))
+    console.run("device", "import", "-", stdin=lines({"device": "a", "labels": {"$etag": "1"}}))
     (file := tmp_path / "fleet.json").write_text("earlier")
 
-    done = console.run("device", "export", str(file), "--format", "ditto")
+    done = console.run("device", "export", str(file), "--format", "azure")
 
-    assert "Ditto keeps all properties in features" in done.stderr
+    assert "Azure reserves the name labels/$etag" in done.stderr
     assert [each.read_text() for each in tmp_path.iterdir()] == ["earlier"]
+
+
+@pytest.mark.parametrize(
+    ("name", "cause"),
+    [("no/fleet.json", "no/fleet.json: No such file"), ("fleet.xlsx", "no format ends with .xlsx")],
+)
+def test_an_export_names_the_file_that_it_cannot_write(console, tmp_path, name, cause):
+    """And writes no JSON under the ending of another format."""
+    assert cause in console.run("device", "export", str(tmp_path / name)).stderr
+
+
+def test_the_latest_of_several_messages_about_a_device_counts(console):
+    """A recording of update/documents has one for each change, in any order."""
+    messages = [
+        {"thingName": "lamp", "current": {"state": {"desired": {"level": version}}, "version": version}}
+        for version in (2, 3, 3, 1)
+    ]
+
+    assert console.json("device", "import", "-", stdin=lines(*messages))["created"] == 1
+    assert console.json("device", "show", "lamp")["desired"] == {"level": 3}
+
+
+def test_a_list_of_twins_that_azure_may_have_ended_early_is_reported(console):
+    """`az iot hub device-twin list` stops after 1000 without a word."""
+    twins = [{"deviceId": f"fan-{number}", "tags": {}} for number in range(1000)]
+
+    assert "--top -1" in console.run("device", "import", "-", "--dry-run", stdin=json.dumps(twins)).stderr

@@ -66,14 +66,18 @@ def saved(tmp_path):
         [{"thingName": "lamp-17", "shadow": SHADOW}],
         {"lamp-17": SHADOW},
         {"things": [THING]},
+        {"devices": [THING]},
         [{"nextToken": "a]b", "things": [THING]}, {"things": [], "nextToken": None}],
     ],
 )
 def test_every_form_of_a_shadow_gives_its_values_version_and_times(saved, content):
     """The delta and the previous document are no part of it."""
-    expected = Entry("AWS shadow", "lamp-17", STATE["desired"], STATE["reported"], {}, 12, TIMES)
+    expected = Entry("AWS shadow", "lamp-17", STATE["desired"], STATE["reported"], None, 12, TIMES)
 
-    assert read(saved(content)) == ([expected], "", [])
+    entries, mistakes, remarks = read(saved(content))
+
+    assert (entries, mistakes) == ([expected], "")
+    assert remarks == ["a shadow without thingName is named after its file"] * ("lamp" not in str(content))
 
 
 def test_a_named_shadow_becomes_a_device_of_its_own(saved, tmp_path):
@@ -89,7 +93,7 @@ def test_a_named_shadow_becomes_a_device_of_its_own(saved, tmp_path):
     entries, mistakes, remarks = read(tmp_path)
 
     assert ([each.name for each in entries], mistakes) == (["a/net", "b/net", "c/net", "c"], "")
-    assert remarks[0].startswith("left out: files")
+    assert any(each.startswith("left out: files") for each in remarks)
 
 
 def test_a_shadow_in_an_inner_folder_is_not_named_by_a_guess(saved, tmp_path):
@@ -99,9 +103,36 @@ def test_a_shadow_in_an_inner_folder_is_not_named_by_a_guess(saved, tmp_path):
     assert "or a named shadow" in read(tmp_path)[1]
 
 
-def test_a_search_whose_last_page_is_missing_is_reported(saved):
-    """Each page is whole, so nothing else shows it."""
-    assert read(saved({"things": [THING], "nextToken": "more"}))[2][0].startswith("incomplete")
+@pytest.mark.parametrize("name", ["lamp-17 (1).json", "lamp-17 - Copy.json", "a4%3Acf.json"])
+def test_a_copy_of_a_file_does_not_become_a_device(saved, tmp_path, name):
+    """Nor does a name that was escaped for the file system."""
+    saved(SHADOW, name)
+
+    assert "no thing can be called" in read(tmp_path)[1]
+
+
+def test_a_broken_link_in_a_folder_is_a_mistake(saved, tmp_path):
+    """Its device would be missing."""
+    saved(SHADOW)
+    (tmp_path / "fan.json").symlink_to("gone.json")
+
+    assert "fan.json: No such file" in read(tmp_path)[1]
+
+
+def test_the_state_of_a_hub_gives_devices_and_modules_without_what_they_reported(saved):
+    """`az iot hub state export` leaves that out."""
+    twin = {"properties": {"desired": {"level": 3}}, "tags": {"site": "oslo"}}
+    identity = {"status": "disabled", "authentication": {"symmetricKey": {"primaryKey": "SECRET"}}}
+    fan = {"identity": identity, "twin": twin, "modules": {"log": {"identity": identity, "twin": twin}}}
+
+    entries, mistakes, remarks = read(saved({"arm": {"resources": [1]}, "devices": {"fan": fan}}))
+
+    assert mistakes == ""
+    assert [(each.name, each.desired, each.reported, each.labels) for each in entries] == [
+        (name, {"level": 3}, None, {"site": "oslo"}) for name in ("fan", "fan/log")
+    ]
+    assert {"left out: arm", "the twin comes without its reported properties"} < {*remarks}
+    assert any(each.startswith("disabled") for each in remarks)
 
 
 @pytest.mark.parametrize(
@@ -155,6 +186,11 @@ def test_the_features_of_a_thing_become_objects_in_both_sections(saved):
         (f"{json.dumps(SHADOW)}\n{json.dumps(THING)}", "line 2: the first shadow"),
         (SHADOW | {"thingName": None}, "the shadow does not name its thing"),
         ('{"state": {},}', "a comma too many"),
+        ('{"state": {"a": 1 "b": 2}}', "a comma or a closing bracket is missing"),
+        ('{"state": {a: 1, "b": 2}}', "a name in double quotes is missing"),
+        ('{"state": {"a": eco, "b": 2}}', "text lacks its double quotes"),
+        (r'{"state": {"a": "C:\data", "b": 2}}', "a backslash in text"),
+        ('// saved by hand\n{"state": {}}', "JSON has no comments"),
         ({"brightness": 80}, 'the fields ["brightness"] is no device'),
         ({"thingName": "a", "document": SHADOW}, "is no device"),
         ({"state": {"desired": [1]}}, "desired must be a JSON object"),
@@ -163,6 +199,13 @@ def test_the_features_of_a_thing_become_objects_in_both_sections(saved):
         ({"id": "a", "eTag": "A", "importMode": "delete"}, "an import deletes nothing"),
         ({"deviceId": "a", "level": 80}, "query with select *"),
         (b'{"thingName": "caf\xe9"}', "line 1: 0xE9"),
+        ({"things": [THING], "nextToken": "more"}, "the export is cut off"),
+        ({"things": [THING], "NextToken": "more"}, "the export is cut off"),
+        ({"items": [{"thingId": "a:b"}], "cursor": "more"}, "the export is cut off"),
+        ({"thingName": "a", "shadow": '{"version": %s}' % ("9" * 5000)}, "is not JSON"),
+        ({"deviceId": "a", "desired": {"net": "@{mtu=9}", "$metadata": "@{net=}"}}, "-Depth"),
+        (SHADOW | {"metadata": {"desired": {"leds": "@{timestamp=1}"}}}, "-Depth"),
+        ('{"thingName": "café'.encode()[:-1], "cut off"),
         ("[" * 5000 + '{"a":' * 5000, "too many levels"),
     ],
     ids=lambda each: str(each)[:30],
@@ -197,7 +240,7 @@ def test_a_number_that_loses_digits_is_reported(saved):
     )
 
     assert entries[0].desired["b"] == 9007199254740993
-    assert [each[:7] for each in remarks] == ["rounded"]
+    assert remarks[-1].startswith("rounded")
 
 
 @pytest.mark.parametrize(
@@ -234,12 +277,18 @@ def test_a_table_gives_the_same_values_in_any_country(saved, text):
         ("device,desired/a\na,1.10\n", "1.10 would become 1.1"),
         ("device,desired/a\n3.52E+14,1\n", "has rounded"),
         ("device,desired/a\na,#N/A\n", "error of the spreadsheet"),
+        ("device;desired/a\na;#WERT!\n", "error of the spreadsheet"),
+        ("device;desired/a\na;#¡DIV/0!\n", "error of the spreadsheet"),
+        ("device;desired/a\na;#NV\n", "error of the spreadsheet"),
+        ("device,desired/a\na,=B1*2\n", "is a formula"),
+        ("device,desired/a", "cut off"),
         ("device,desired/a,desired.a\n", "mean the same"),
         ("device,desired/a,desired/a/b\na,1,2\n", "the same field, or one above it"),
         ("device,desired/a\na,21,5\n", "more cells"),
         ("device,desired/a,desired/b\na,1,2\nb,1", "line 3: the file ends inside this row"),
         ('device,desired/a\na,"x\nb,y\n', "line 2: a quote opens here"),
         ("device,desired/a\nTotal,5\n", "totals"),
+        ("device,desired/a\n,kg\n", "line 2: the row names no device"),
         ("device,version\na,1.2\n", "no version of a document"),
         ("key,value\na,1\n", "a column called device"),
     ],
