@@ -16,6 +16,7 @@ import os
 import tempfile
 import threading
 import time
+import zlib
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -95,14 +96,19 @@ def patched(document: Document, **given) -> Document:
     return document
 
 
-def home_in(value: bytes) -> Home | None:
+def home_in(device: str, value: bytes) -> Home | None:
     """That which has sealed a document. Earlier commits have none."""
-    return Home(SEAL.unpack(value[-SEAL.size :])[1]) if Document("", value, 1 << 62, 0).version else None
+    if not Document(device, value, 1 << 62, 0).version:
+        return None
+    return Home(SEAL.unpack(value[-SEAL.size :])[1] ^ zlib.crc32(device.encode()))
 
 
-async def create_sealed(names: list[str], value: bytes, client: holdfast.Client) -> None:
-    kind = Operation(compare_and_set={"value": value, "ends_with_revision": True}).SerializeToString()
-    await asyncio.gather(*(client._write(name, kind, None) for name in names))
+async def create_sealed(names: list[str], value: bytes, home: Home, client: holdfast.Client) -> None:
+    swaps = (
+        {"value": value[: -SEAL.size] + home.seal(name, 0), "ends_with_revision": True} for name in names
+    )
+    kinds = (Operation(compare_and_set=swap).SerializeToString() for swap in swaps)
+    await asyncio.gather(*(client._write(name, kind, None) for name, kind in zip(names, kinds, strict=True)))
 
 
 def filled(
@@ -112,7 +118,7 @@ def filled(
     names = [f"{prefix}{n:07}" for n in range(count)]
     for first in range(0, count, BATCH):
         if home:
-            client.run(partial(create_sealed, names[first : first + BATCH], value))
+            client.run(partial(create_sealed, names[first : first + BATCH], value, home))
         else:
             client.put_many(dict.fromkeys(names[first : first + BATCH], value))
     return names
@@ -127,7 +133,7 @@ def memory(fleet: Fleet, options) -> None:
         client.devices.update("model", change := {name: SETTINGS[name][1]})
         point = client.devices.sync("model", point, change).point
     stored, count = client.get("model"), options.devices or 1_000_000
-    document = Document("model", stored.value, stored.revision, 0, home_in(stored.value))
+    document = Document("model", stored.value, stored.revision, 0, home_in("model", stored.value))
     del document.record.receipts[:-2]  # the others are more than a minute old in real life
     size = sum(len(dumps(document.values(name))) for name in SECTIONS)
     before = [rss_bytes(node.pid) for node in side.nodes]
@@ -170,7 +176,7 @@ def left_behind(fleet: Fleet, options) -> list[str]:
     print(f"desired {len(dumps(settings))} B, whole document {len(dumps(settings) * 2 + dumps(LABELS))} B")
     now_ms = int(1000 * time.time())
     fleet.client.devices.sync("home")
-    home = home_in(fleet.client.get("home").value)
+    home = home_in("home", fleet.client.get("home").value)
     fleet.client.delete("home")
     value = patched(
         Document("", b"", 0, now_ms, home), desired=settings, reported=settings, labels=LABELS

@@ -20,6 +20,8 @@
 static unsigned char request[ROOM], response[ROOM];
 static size_t sent, received;
 static long status, retry_after_ms;
+static unsigned long long sequence; /* with it, a report that arrives late does not count */
+static int is_late;
 static cJSON *settings; /* a real device keeps these two in one file */
 static char point[25];
 
@@ -61,6 +63,8 @@ static size_t on_header(char *data, size_t one, size_t size, void *unused) {
     snprintf(line, sizeof line, "%.*s", (int)size, data);
     sscanf(line, "grpc-status: %ld", &status);
     sscanf(line, "holdfast-retry-after-ms: %ld", &retry_after_ms);
+    if (sscanf(line, "holdfast-sequence: %llu", &sequence) == 1) /* the clock was ahead before the restart */
+        sequence += 1000, is_late = 1;
     if (status > 0 && !strncmp(line, "grpc-message:", 13)) fputs(line, stderr);
     return size;
 }
@@ -76,7 +80,7 @@ static int call(const char *url) {
         headers = curl_slist_append(headers, line);
     }
     for (int i = 1; i < 5; i++) request[i] = (sent - 5) >> (32 - 8 * i); /* a zero, then the length */
-    received = retry_after_ms = 0, status = -1;
+    received = retry_after_ms = is_late = 0, status = -1;
     curl_easy_setopt(curl, CURLOPT_URL, url);
     curl_easy_setopt(curl, CURLOPT_NOPROXY, "*");
     curl_easy_setopt(curl, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_2_PRIOR_KNOWLEDGE);
@@ -112,14 +116,12 @@ static void merge(cJSON *target, const cJSON *patch) {
 /* Reports the settings and takes what was missed. 1: they have changed, 0: they have not, -1: an error. */
 static int sync_once(const char *url, const char *name) {
     char *report = cJSON_PrintUnformatted(settings), next[sizeof point] = "";
-    int is_refused = status == 3 || status == 9 || (status == 8 && !retry_after_ms); /* settings matter more than reports */
+    /* Settings matter more than reports. */
+    int is_refused = status == 3 || (status == 9 && !is_late) || (status == 8 && !retry_after_ms);
     sent = 5;
     add(1, "fleet"), add(2, name), add(3, point), add(4, is_refused ? "" : report);
     request[sent++] = 5 << 3, request[sent++] = 1; /* replace */
-    request[sent++] = 9 << 3; /* sequence: an attempt that arrives late must not count */
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    add_number(now.tv_sec * 1000ULL + now.tv_nsec / 1000000);
+    request[sent++] = 9 << 3, add_number(++sequence);
     free(report);
     if (!call(url)) return -1;
 
@@ -158,7 +160,7 @@ int main(int count, char **words) {
     if (count != 4 || atof(words[3]) <= 0) return fputs("usage: device URL NAME SECONDS\n", stderr), 2;
     char url[512];
     snprintf(url, sizeof url, "%s/holdfast.v1.Devices/Sync", words[1]);
-    settings = cJSON_CreateObject();
+    settings = cJSON_CreateObject(), sequence = time(NULL) * 1000ULL;
     for (double pause = 1;;) {
         int result = sync_once(url, words[2]);
         pause = result < 0 ? fmin(2 * pause, 300) : 1;

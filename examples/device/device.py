@@ -11,13 +11,18 @@ import holdfast
 SYNC_EVERY_S = 300
 endpoints, name = sys.argv[1:]
 settings, point, pause_s = {}, "", 1  # a real device keeps settings and point in one file
+sequence = int(1000 * time.time())  # with it, a report that arrives late does not count
 while True:
     try:
         with holdfast.connect_blocking(endpoints, namespace="fleet") as client:
             while True:
                 try:
-                    changes = client.devices.sync(name, point, settings, replace=True)
-                except (holdfast.OutOfSpaceError, holdfast.InvalidError) as problem:
+                    sequence += 1
+                    changes = client.devices.sync(name, point, settings, replace=True, sequence=sequence)
+                except holdfast.ConditionFailedError as late:  # the clock was ahead before the restart
+                    sequence = late.revision + 1000
+                    continue
+                except (holdfast.OutOfSpaceError, holdfast.InvalidError, holdfast.ReadOnlyError) as problem:
                     print(problem, file=sys.stderr)
                     changes = client.devices.sync(name, point)  # settings matter more than reports
                 settings, point, pause_s = changes.applied_to(settings), changes.point, 1

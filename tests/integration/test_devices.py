@@ -181,11 +181,11 @@ def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, device
     found = command(cluster, f"device sync restored --since {ahead.point} -n again")
     assert (found["full"], found["patch"]) == (True, {"a": 1, "b": 2})
     with holdfast.connect_blocking(cluster.endpoints, namespace="again") as restored:
-        assert restored.devices.get("restored").version > ahead.version + 1_000_000
+        assert restored.devices.get("restored").version > ahead.version
 
 
 def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
-    """The shard has sealed the document with its revision."""
+    """The shard has sealed the document with its revision. The version also outlasts a deletion."""
     devices.update("put back", {"a": 1})
     point = devices.sync("put back").point
     assert not devices.sync("put back", point)
@@ -194,7 +194,9 @@ def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
         assert devices.update("put back", {"a": 2}, if_version=1).version == 2
         client.put("put back", saved)
     found = devices.sync("put back", point)
-    assert (found.full, found.patch, found.version) == (True, {"a": 1}, 1_000_001)
+    assert (found.full, found.patch, found.version > 2) == (True, {"a": 1}, True)
+    assert devices.delete("put back")
+    assert devices.sync("put back").version == found.version + 1
 
 
 def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
@@ -336,13 +338,14 @@ def program(language, home, address):
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("language", ["c", "go", "python"])
 def test_an_example_device_takes_and_reports_its_settings(guarded, tmp_path, language):
-    """With its certificate; deletions too."""
+    """With its certificate; deletions too. Before its start, its clock was far ahead."""
     try:
         words, name = program(language, tmp_path, guarded.address(2)), f"lamp-{language}"
     except programs.Missing as missing:
         pytest.skip(str(missing))
     given = os.environ | variables(guarded.certificates.client(name)._asdict())
     with ExitStack() as stack, guarded.connect(guarded.token, namespace="fleet") as client:
+        client.devices.sync(name, reported={"old": 1}, sequence=1 << 60)
         stack.callback(stack.enter_context(subprocess.Popen(words, env=given)).kill)
         for patch in ({"a": "é" * 200, "n": {"x": 1, "y": [2]}}, {"a": {"b": 1}, "n": {"x": None}}):
             client.devices.update(name, patch)

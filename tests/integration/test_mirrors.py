@@ -221,12 +221,16 @@ def test_devices_miss_nothing_in_the_mirror_or_on_the_way_back(pair_of):
     """The two sides count the same small revisions, so a point of one also looks like one of the other."""
     pair = pair_of("fleet", "--noevict", "--noevict")
     eu, us, settings, point = pair.source.devices, pair.mirror.devices, {}, None
+    versions = []
 
     def sync(devices):
         nonlocal settings, point
         changes = devices.sync("valve", point)
         settings, point = changes.applied_to(settings), changes.point
         assert settings == devices.get("valve").desired
+        if changes:
+            assert changes.version > max(versions, default=0)
+            versions.append(changes.version)
         return changes
 
     pair.follow()

@@ -6,7 +6,7 @@ import random
 
 import pytest
 from holdfast._shared.documents import methods
-from holdfast._shared.documents.home import LEAP, home_of
+from holdfast._shared.documents.home import home_of
 from holdfast._shared.revised import ending_with
 from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2 as cache
@@ -19,8 +19,8 @@ class Place:
 
     now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
 
-    def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True, is_mirror=False):
-        self.home = home_of(name, drawn, incarnation, seals, is_mirror)
+    def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True):
+        self.home = home_of(name, drawn, incarnation, seals)
         self.keys, self.revision = {}, 0
 
     def upgrade(self):
@@ -40,6 +40,11 @@ class Place:
         return ""
 
     async def ask(self, operation):
+        if operation.HasField("put"):
+            self.keys[operation.key] = operation.put.value, 1
+            return cache.Result()
+        if operation.HasField("delete"):
+            return cache.Result(revision=self.keys.pop(operation.key)[1])
         swap = operation.compare_and_set
         assert swap.ends_with_revision == self.home.seals
         value = ending_with(swap.value, self.revision + 1) if swap.ends_with_revision else swap.value
@@ -81,7 +86,7 @@ def test_old_points_of_a_copy_give_a_full_sync(other, changes):
         for number in range(changes):
             place.set(b=f"{gap} {number}")
         assert all(place.call("Sync", since=point).full for point in points)
-        assert place.call("Get").document.version == version + LEAP + changes
+        assert place.call("Get").document.version > version + changes
 
 
 def test_a_copy_under_another_name_takes_no_points_along():
@@ -94,6 +99,63 @@ def test_a_copy_under_another_name_takes_no_points_along():
     assert all(place.call("Sync", "e", since=point).full for point in points)
 
 
+def test_a_copy_under_another_name_is_noticed_although_it_gets_the_same_revision():
+    """The two keys are in different shards of one namespace."""
+    shard, other = Place(), Place()
+    shard.set(a=1)
+    shard.set(b=1)
+    other.set("e", c=1)
+    point = other.call("Sync", "e").point
+    other.revision = shard.revision - 1
+    other.put(shard.get(), "e")
+    assert other.call("Sync", "e", since=point).full
+
+
+def test_a_copy_without_a_seal_is_noticed_by_revisions_that_its_key_has_not_reached():
+    """Both namespaces are from before feature level 4, and the copy gets the revision of the point."""
+    first, other = Place(seals=False), Place("other", seals=False)
+    first.set(a=1)
+    point = first.call("Get").document.desired.point
+    first.set(a=2)
+    other.put(first.get())
+    other.upgrade()
+    assert other.call("Sync", since=point).patch == '{"a":2}'
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_versions_rise_whichever_bytes_come_back(seed):
+    """Also the same ones again, and those from before a leap. The document may be imported or deleted."""
+    rng, place = random.Random(seed), Place(drawn=1)
+    seen = place.call("Import", document={"version": rng.choice([1, 1 << 22])}).version
+    saved = [place.get()]
+    place.now_ms += rng.choice([0, 3600_000, 10 * 365 * 86400_000])
+    for step in range(20):
+        place.now_ms += 10_000
+        if rng.random() < 0.2:
+            place.call("Delete")
+            saved.clear()
+        else:
+            place.put(rng.choice(saved))
+        versions = [seen, *(place.set(a=f"{step} {number}").version for number in range(5))]
+        assert versions == sorted(set(versions))
+        seen = versions[-1]
+        assert seen < 1 << 31
+        saved.append(place.get())
+
+
+@pytest.mark.parametrize("method", ["Get", "Sync"])
+def test_the_first_call_fixes_the_version_of_a_copy(method):
+    """Otherwise `if_version` would never hold."""
+    place = Place()
+    place.call("Sync")
+    place.put(place.get())
+    place.now_ms += 1000
+    found = place.call(method)
+    place.now_ms += 1000
+    version = found.document.version if method == "Get" else found.version
+    assert place.call("Update", desired='{"a":1}', if_version=version).version == version + 1
+
+
 def test_a_recovery_is_a_copy_although_revisions_stay():
     """The device may have had a change that is lost."""
     place = Place()
@@ -101,7 +163,8 @@ def test_a_recovery_is_a_copy_although_revisions_stay():
     point = place.call("Sync").point
     place.home = Place(incarnation=2).home
     found = place.call("Sync", since=point)
-    assert (found.full, found.version) == (True, 1 + LEAP)
+    assert found.full
+    assert found.version > 2
 
 
 @pytest.mark.parametrize("seals", [True, False])
@@ -112,8 +175,9 @@ def test_a_second_restore_leaps_beyond_the_first(seals):
     place.set(a=1)
     place.upgrade()
     backup, seen = place.get(), place.set(a=2).version
-    for minutes in (1, 2):
-        place.revision = 1000 * (place.now_ms + 60_000 * minutes)
+    for _ in range(2):
+        place.now_ms += 60_000
+        place.revision = 1000 * place.now_ms
         place.put(backup)
         assert place.call("Get").document.version > seen
         seen = max(place.set(a=number).version for number in range(50))
@@ -121,12 +185,13 @@ def test_a_second_restore_leaps_beyond_the_first(seals):
 
 def test_a_mirror_has_the_versions_of_its_source_until_it_is_promoted():
     """A device may go back to the primary."""
-    source, mirror = Place(), Place(drawn=5, is_mirror=True)
+    source, mirror = Place(), Place(drawn=5)
+    mirror.home, mirror.age_ms = mirror.home._replace(is_mirror=True), 1
     source.set(a=1)
     mirror.put(source.get())
     assert mirror.call("Get").document.version == 1
-    mirror.home = mirror.home._replace(is_mirror=False)
-    assert mirror.set(a=2).version == 2 + LEAP
+    mirror.home, mirror.age_ms = mirror.home._replace(is_mirror=False), 0
+    assert mirror.set(a=2).version > 1000
 
 
 def test_an_upgrade_keeps_points_and_starts_versions():

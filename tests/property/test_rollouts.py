@@ -81,6 +81,20 @@ async def spread(world, name, desired, **plan):
     await ended(world, name, "abort")
 
 
+@in_world
+async def test_a_device_that_echoes_the_setting_does_not_override_it(world):
+    """AWS's samples confirm a delta in both sections."""
+    await fleet(world, 1)
+    await world.start("it", {"level": "new"}, **ALL)
+    await world.work("it", 1)
+    text = '{"level":"new"}'
+    await methods.update(
+        world.keys, devices_pb2.DevicesUpdateRequest(device="d00", desired=text, reported=text)
+    )
+
+    assert dict((await world.work("it")).counts) == {"succeeded": 1}
+
+
 def test_rollouts_keep_their_promises_under_kills_and_late_writes():
     """The runs must have both."""
     counts = sum(map(rollout_runs.run, range(rollout_runs.SEEDS)), Counter())

@@ -178,6 +178,17 @@ def test_no_node_ignores_a_condition(mixed: Any) -> None:
         assert refusal(caller(channel, {}), "Devices.Find", request, ADMIN) is grpc.StatusCode.UNIMPLEMENTED
 
 
+def test_the_sdk_sends_no_option_that_the_release_would_ignore(mixed: Any, route: Route) -> None:
+    """It refuses them itself, whichever node leads the device's shard."""
+    cluster, _ = mixed
+    endpoints, tls = cluster.endpoints, cluster.nodes[NEW].tls
+    with holdfast.connect_blocking(endpoints, namespace=LAMPS, tls=tls, timeout_s=WITHIN_S) as client:
+        for option in ({"if_version": 7}, {"resend": True}, {"replace": ["desired/wifi"]}):
+            with pytest.raises(holdfast.InvalidError, match="needs feature level 4"):
+                client.devices.update(route.name, {"wifi": {}}, **option)
+        assert client.devices.get(route.name) is None
+
+
 def test_credentials_that_name_a_device_wait_for_the_upgrade(mixed: Any) -> None:
     """The release would take such a token for its user's. It sees no user in such a certificate."""
     cluster, _ = mixed

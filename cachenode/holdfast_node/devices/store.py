@@ -103,6 +103,8 @@ class ClusterStore:
             self.age_ms = 0
         else:
             self.age_ms = max(self.age_ms, answers.age_ms or UNKNOWN_AGE_MS)
+        if (self.age_ms > 0) is not self.home.is_mirror:  # the shard may know of a promotion before this node
+            self.home = self.home._replace(is_mirror=self.age_ms > 0)
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
         step = self._step()

@@ -162,9 +162,8 @@ class DevicesService:
     def store(self, namespace: str, call: Call) -> ClusterStore:
         """The keys of a namespace, for a call whose rights have been checked."""
         context, space = self._context, self._core.namespaces.get(namespace)
-        drawn, is_mirror = (space.home, space.mirror.is_copy) if space else (0, False)
         seals = context.feature_level >= VERSIONS_LEVEL
-        home = home_of(namespace, drawn, context.incarnation, seals, is_mirror)
+        home = home_of(namespace, space.home if space else 0, context.incarnation, seals)
         return ClusterStore(self._shared, namespace, call, home)
 
     def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:

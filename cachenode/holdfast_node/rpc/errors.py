@@ -20,6 +20,7 @@ from holdfast_node.v1 import frame_pb2 as private
 
 ERROR_KEY = "holdfast-error-bin"
 RETRY_KEY = "holdfast-retry-after-ms"  # as text, for clients that decode no error
+SEQUENCE_KEY = "holdfast-sequence"  # the same, after the late report of a device
 DETAILS_KEY = "grpc-status-details-bin"
 ERROR_TYPE_URL = "type.googleapis.com/holdfast.v1.Error"
 
@@ -85,10 +86,12 @@ def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
     """The full error as trailing metadata, with as many map entries as fit."""
     detail = AnyMessage(type_url=ERROR_TYPE_URL, value=fitting(problem, DETAIL_BYTES_MAX))
     details = private.RpcStatus(code=code, message=message, details=[detail])
+    is_late = problem.field == "sequence" and problem.reason is Reason.CONDITION_FAILED
     return (
         (ERROR_KEY, fitting(problem, ERROR_BYTES_MAX)),
         (DETAILS_KEY, details.SerializeToString()),
         *([(RETRY_KEY, str(problem.retry_after_ms))] if problem.retry_after_ms else ()),
+        *([(SEQUENCE_KEY, str(problem.revision))] if is_late else ()),
     )
 
 

@@ -157,7 +157,8 @@ class Devices:
         state. After BusyError, wait for its `retry_after_ms`. It is safe to repeat after any error.
 
         `sequence` orders reports: give the device's clock or a counter. A report with a lower one than a
-        report of the last 10 minutes is late, and raises ConditionFailedError.
+        report of the last 10 minutes is late, and raises ConditionFailedError, whose `revision` is the higher
+        one.
         """
         request = pb.DevicesSyncRequest(
             device=text(device, "device"),

@@ -9,6 +9,7 @@ from typing import Any
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
@@ -84,6 +85,8 @@ class FakeDevices:
         result: wire.Result = self._backend.queues.apply(operation, self._backend.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
+        if operation.key.startswith(DELETED_PREFIX):
+            return result
         # A document that is created again needs a later time, even if the clock has not advanced.
         # Otherwise the points of the deleted document would be valid for it.
         created_ms = self._backend.created_ms

@@ -179,20 +179,23 @@ class DeviceRecord(_message.Message):
     UNSEALED_UNTIL_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     SEQUENCE_MS_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
     MARKS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
     """See DeviceDocument. 0: it was written below feature level 4."""
     seal: _builtins.int
-    """With a version: the last 9 bytes of the value, and never compressed. The lower half is the number of the home that
-    wrote it, the upper half the lowest bits of the key's revision. If either differs, this is a copy.
+    """With a version: the last 9 bytes of the value, and never compressed. The lower half stands for the home that wrote
+    it and the device's name, the upper half is the lowest bits of the key's revision. If either differs, this is a copy.
     """
     unsealed_until: _builtins.int
     """Points up to this revision were given out before the document had a seal."""
     sequence: _builtins.int
     """Of the latest report that had a sequence."""
     sequence_ms: _builtins.int
+    first_version: _builtins.int
+    """The version that it took from an import or from a deleted document. 0: it started at 1."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -221,11 +224,12 @@ class DeviceRecord(_message.Message):
         unsealed_until: _builtins.int = ...,
         sequence: _builtins.int = ...,
         sequence_ms: _builtins.int = ...,
+        first_version: _builtins.int = ...,
         marks: _abc.Iterable[Global___DeviceRecord.Mark] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

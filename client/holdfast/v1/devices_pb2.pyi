@@ -70,8 +70,8 @@ class DevicesUpdateRequest(_message.Message):
     """
     sequence: _builtins.int
     """Orders the reports of a device: its clock, or a counter. A report whose number is below that of one from the last
-    10 minutes is late, and gets CONDITION_FAILED, whose `revision` is the higher number. 0: no order.
-    This one is accepted at any feature level.
+    10 minutes is late, and gets CONDITION_FAILED. The higher number is in its `revision`, and in the trailer
+    `holdfast-sequence`. 0: no order. This one is accepted at any feature level.
     """
     with_documents: _builtins.bool
     """Answer with `previous` and `current`."""
@@ -209,8 +209,8 @@ class DevicesImportRequest(_message.Message):
     namespace: _builtins.str
     device: _builtins.str
     overwrite: _builtins.bool
-    """Replace all sections of a document that exists. Its version never falls, and devices get the difference.
-    Otherwise it stays as it is.
+    """In a document that exists, replace the sections that have `json`. Its version never falls, and devices get the
+    difference. Otherwise it stays as it is.
     """
     dry_run: _builtins.bool
     """Check and answer, but store nothing."""
@@ -365,8 +365,9 @@ class DeviceDocument(_message.Message):
     heard_ms: _builtins.int
     """Its last Sync or report, up to 30 s early. 0: never."""
     version: _builtins.int
-    """Starts at 1, and rises by 1 with each call that changes a section or sends a field again. It leaps by a million or
-    more after a restore, a recovery, a promotion or a copy. 0: the cluster is below feature level 4.
+    """Rises by 1 with each call that changes a section or sends a field again. It starts at 1, or above that of a document
+    that was deleted in the last 48 hours. It leaps after a restore, a recovery, a promotion or a copy; a listing shows
+    a rising one until the next call for the device. 0: the cluster is below feature level 4.
     """
     unfetched: _builtins.bool
     """A rollout waits for the device to fetch its settings."""

@@ -8,6 +8,7 @@ import (
 	"log"
 	"math/rand"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -70,7 +71,9 @@ func main() {
 	must(err)
 	devices, name, pause := pb.NewDevicesClient(conn), os.Args[2], time.Second
 	settings, point := object{}, "" // a real device keeps these two in one file
-	for isRefused := false; ; {
+	// With it, a report that arrives late does not count.
+	sequence := uint64(time.Now().UnixMilli())
+	for isRefused := false; ; sequence++ {
 		var trailer metadata.MD
 		report, _ := json.Marshal(settings)
 		if isRefused { // settings matter more than reports
@@ -79,11 +82,17 @@ func main() {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		missed, err := devices.Sync(ctx, &pb.DevicesSyncRequest{
 			Namespace: "fleet", Device: name, Since: point, Reported: string(report), Replace: true,
-			Sequence: uint64(time.Now().UnixMilli()), // an attempt that arrives late must not count
+			Sequence: sequence,
 		}, grpc.Trailer(&trailer))
 		cancel()
+		if stored := trailer.Get("holdfast-sequence"); len(stored) > 0 { // the clock was ahead before the restart
+			sequence, _ = strconv.ParseUint(stored[0], 10, 64)
+			sequence += 1000
+			continue
+		}
 		code, told := status.Code(err), trailer.Get("holdfast-retry-after-ms")
-		isRefused = code == codes.InvalidArgument || code == codes.ResourceExhausted && len(told) == 0
+		isRefused = code == codes.InvalidArgument || code == codes.FailedPrecondition ||
+			code == codes.ResourceExhausted && len(told) == 0
 		if err == nil && missed.Patch != "" { // the next sync reports them
 			var patch object
 			decoder := json.NewDecoder(strings.NewReader(missed.Patch))

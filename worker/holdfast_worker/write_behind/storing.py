@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED
-from holdfast._shared.documents.store import SCHEMA_KEY
+from holdfast._shared.documents.store import DELETED_PREFIX, SCHEMA_KEY
 from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
@@ -138,4 +138,5 @@ class Storing:
 
 
 def _is_data(change: Change) -> bool:
-    return change.key != SCHEMA_KEY and not (change.copied and change.key.startswith(_TAGS))
+    is_of_devices = change.key == SCHEMA_KEY or change.key.startswith(DELETED_PREFIX)
+    return not is_of_devices and not (change.copied and change.key.startswith(_TAGS))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import binascii
 import hashlib
+import math
 import operator
 import re
 import zlib
@@ -12,8 +13,8 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from holdfast._shared.documents import flat, patches
-from holdfast._shared.documents.home import LOW_BITS, RESTORED_REVISION_MIN, SEAL, SEAL_TAG, Home
+from holdfast._shared.documents import flat, marks, patches
+from holdfast._shared.documents.home import LOW_BITS, Home
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -34,6 +35,10 @@ SEQUENCE_MS: Final = 600_000
 """After this time a lower sequence counts again, so a device whose clock was set back is not locked out."""
 TRANSIT_MS: Final = 1000
 """Added to `waited_ms`, for the time that a retry spends in transit."""
+LEAP: Final = 1_000_000
+"""Of a copy whose version is ahead of its age."""
+RESTORED_REVISION_MIN: Final = 1 << 40
+"""No shard counts so far. A restore gives keys the time in microseconds as their revision."""
 _ID: Final = operator.attrgetter("id")
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
@@ -49,9 +54,18 @@ def unpacked(value: bytes) -> bytes:
     return data
 
 
-def _advanced(version: int, by: int) -> int:
-    """Stays within 32 bits, and is never 0."""
-    return (version + by - 1) % LOW_BITS + 1
+def _wrapped(version: int) -> int:
+    """Within 32 bits, and never 0."""
+    return (version - 1) % LOW_BITS + 1
+
+
+def _version_at(age_ms: int, first: int) -> int:
+    """More than a document of this age has used up, including its earlier leaps.
+
+    It rises by hundreds each second in the first hour, and still by one after 8 years, and fits 31 bits for
+    139 years. No constant rate does both. The first version counts as the age at which it is reached.
+    """
+    return math.isqrt(first**2 + (max(0, age_ms) << 20))
 
 
 def receipt_id(request_id: str) -> int:
@@ -65,9 +79,10 @@ class Document:
         key_revision: the revision of its key; 0 if the document does not exist yet. Set it after a write.
         version: includes the changes that were made to this object. 0: below feature level 4.
         must_be_stored: it has changed in a way that raises neither a revision nor the version.
+        has_leapt: its version follows from its age, so each read gives a higher one until it is written.
     """
 
-    must_be_stored = _is_copy = _has_changed = False
+    must_be_stored = has_leapt = _is_copy = _has_changed = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
@@ -86,7 +101,7 @@ class Document:
         elif not value.startswith((PLAIN, DEFLATED)) or not record.created_ms:
             raise self._foreign()
         self.version = record.version
-        if home is not None and not value.endswith(SEAL.pack(SEAL_TAG, home.number, key_revision & LOW_BITS)):
+        if home is not None and not value.endswith(home.seal(device, key_revision)):
             self._adopt(home)
         self._created_ms = record.created_ms
         self._age_ms = now_ms - self._created_ms
@@ -108,17 +123,29 @@ class Document:
                 self._count_change()
             return
         self._is_copy = bool(record.version) or not home.is_old
-        record.unsealed_until = self.key_revision if home.seals and not self._is_copy else 0
-        self.version = max(1, record.version) if home.seals else 0
-        if home.seals and (self._is_copy or self.key_revision >= RESTORED_REVISION_MIN):
-            times_ms = [ms for name in SECTIONS for ms in getattr(record, name).times_ms[-1:]]
-            changed_ms = record.created_ms + max(times_ms, default=0)
-            self.version = _advanced(self.version, home.leap(self.key_revision, changed_ms))
+        if not home.seals:
+            self.version = record.unsealed_until = 0
+            return
+        for name in SECTIONS:
+            stored = getattr(record, name)
+            self._is_copy |= max((0, *stored.revisions, *stored.trail[:1])) >= self.key_revision
+        record.unsealed_until = 0 if self._is_copy else self.key_revision
+        self.version = max(1, record.version)
+        if not home.is_mirror and (self._is_copy or self.key_revision >= RESTORED_REVISION_MIN):
+            # The device may have seen any version of any other copy, so only the time can be trusted.
+            unused = _version_at(self.now_ms - record.created_ms, record.first_version)
+            self.version = _wrapped(unused if unused > self.version else self.version + LEAP)
+            self.has_leapt = True
+
+    def count_from(self, version: int) -> None:
+        """Raises the version to this one, for a device that has had another document."""
+        if version > self.version:
+            self.version = self.record.first_version = _wrapped(version)
 
     def _count_change(self) -> None:
         """All changes of one write make one version."""
         if not self._has_changed and (self.version or (self._home is not None and self._home.seals)):
-            self.version = _advanced(self.version, 1)
+            self.version = _wrapped(self.version + 1)
         self._has_changed = True
 
     def _foreign(self) -> HoldfastError:
@@ -147,7 +174,7 @@ class Document:
         while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self._age_ms - RECEIPT_MS):
             del receipts[0]
         data = record.SerializeToString()
-        seal = SEAL.pack(SEAL_TAG, self._home.number, 0) if self.version and self._home else b""
+        seal = self._home.seal(self.device, 0) if self.version and self._home else b""
         if len(data) not in DEFLATE_BYTES:
             return PLAIN + data + seal
         packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work
@@ -192,7 +219,10 @@ class Document:
         return self._revisions[names[0]] if len(names) == 1 else max(map(self._revisions.__getitem__, names))
 
     def delta(self) -> patches.Json:
-        return patches.delta(self.values("desired"), self.values("reported"))
+        try:
+            return marks.delta(self.record)
+        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+            raise self._foreign() from None
 
     def message(self, *, with_fields: bool) -> pb.DeviceDocument:
         found = pb.DeviceDocument(
@@ -201,7 +231,7 @@ class Document:
             created_ms=self._created_ms,
             heard_ms=self.heard_ms,
             version=self.version,
-            unfetched=bool(self.unfetched_marks()),
+            unfetched=bool(marks.unfetched(self.record)),
         )
         for name in SECTIONS:
             part = getattr(found, name)
@@ -266,23 +296,16 @@ class Document:
         record.heard_ms = self._age_ms
         return is_due
 
-    def unfetched_marks(self) -> list[DeviceRecord.Mark]:
-        """Those of the rollouts that wait for the device to fetch its settings."""
-        marks = self.record.marks[:]
-        return [
-            each for each in marks if not (each.withdrawn or each.unchanged or each.HasField("fetched_ms"))
-        ]
-
     # ---- repeated and late requests ----
 
     def take_sequence(self, sequence: int) -> bool:
         """Records that of a report. Returns whether it is new. Raises CONDITION_FAILED if it is late."""
         record = self.record
-        latest = record.sequence if self._age_ms - record.sequence_ms < SEQUENCE_MS else 0
+        latest = record.sequence if abs(self._age_ms - record.sequence_ms) < SEQUENCE_MS else 0
         if sequence < latest:
             message = (
-                f"the report of {self.device!r} is late: it has sequence {sequence}, and {latest} is stored."
-                f" If the device has counted anew, go on from there, or wait {SEQUENCE_MS // 60_000} minutes"
+                f"the report is late: it has sequence {sequence}, and {latest} is stored. If the device's"
+                f" counter or clock has gone back, go on above that, or wait {SEQUENCE_MS // 60_000} minutes"
             )
             raise error(Reason.CONDITION_FAILED, message, field="sequence", revision=latest)
         record.sequence, record.sequence_ms = sequence, self._age_ms

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import SECTIONS, Document
@@ -53,14 +53,24 @@ class Edit:
                 changes.resent = patches.dumps(resent) if resent else ""
             document.patch(name, patch, replace=self._replace, again=again)
             if name == "desired" and document.record.marks:
-                marks.take_over(document, self._set_by_hand())
+                marks.take_over(document, self._set_by_hand(before))
             if changed := patches.difference(before, after):
                 setattr(changes, name, patches.dumps(changed))
         return changes
 
-    def _set_by_hand(self) -> list[Path]:
-        replaced = [path[1:] for path in self._replaced if path[0] == "desired"]
-        return [marks.EVERYTHING] if self._replace else [*patches.fields(self._given["desired"]), *replaced]
+    def _set_by_hand(self, before: Json) -> list[Path]:
+        """Not those that a device only echoes. Some firmware confirms a setting in both sections."""
+        if self._replace:
+            return [marks.EVERYTHING]
+        report = patches.fields(self._given.get("reported", {}))
+        given = [
+            path
+            for path, value in patches.fields(self._given["desired"]).items()
+            if path not in report
+            or report[path] != value
+            or not patches.agrees(patches.at(before, path), value)
+        ]
+        return given + [path[1:] for path in self._replaced if path[0] == "desired"]
 
     def _sent_again(self, before: Json, after: Json, document: Document) -> dict[Path, object]:
         """The fields and deletions that change nothing, but that the device is to get."""
@@ -76,17 +86,25 @@ class Edit:
         return {
             path: value
             for path, value in same.items()
-            if value is not None
-            and (actual := patches.at(reported, path)) is not None
-            and not patches.agrees(value, actual)
+            if value is not None and _has_drifted(reported, path, value)
         }
+
+
+def _has_drifted(reported: Any, path: Path, wanted: object) -> bool:
+    """Whether the device reports something else. Silence does not count: many report only some settings."""
+    for name in path:
+        if type(reported) is not dict:
+            return True
+        if (reported := reported.get(name)) is None:
+            return False
+    return not patches.agrees(wanted, reported)
 
 
 class Imported:
     """A document from elsewhere.
 
     Attributes:
-        values: of each section.
+        values: of each section that is given.
     """
 
     def __init__(self, given: pb.DeviceDocument) -> None:
@@ -96,7 +114,8 @@ class Imported:
         self.values: dict[str, Json] = {}
         for name in SECTIONS:
             section = getattr(given, name)
-            self.values[name] = patches.merged({}, patches.patch_of(section.json or "{}", name))
+            if section.json:
+                self.values[name] = patches.merged({}, patches.patch_of(section.json, name))
             if len(section.fields) > TIMES_MAX:
                 raise invalid(name, f"has {len(section.fields)} times, at most {TIMES_MAX} are allowed")
             for field in section.fields:
@@ -104,16 +123,19 @@ class Imported:
                     raise invalid(name, f"a time needs a path such as /net/mtu, not {field.path[:40]!r}")
 
     def has_values_of(self, document: Document) -> bool:
-        return not any(patches.difference(document.values(name), self.values[name]) for name in SECTIONS)
+        return not any(
+            patches.difference(document.values(name), given) for name, given in self.values.items()
+        )
 
     def apply(self, document: Document) -> None:
-        """Replaces all sections. A time in the future counts as now."""
-        for name in SECTIONS:
+        """Replaces the given sections. A time in the future counts as now."""
+        for name, values in self.values.items():
             times_ms = {
                 patches.path_of(field.path): min(field.time_ms, document.now_ms)
                 for field in getattr(self._given, name).fields
                 if field.time_ms
             }
-            document.patch(name, self.values[name], replace=True, times_ms=times_ms)
-        marks.take_over(document, [marks.EVERYTHING])
-        document.version = max(document.version, self._given.version)
+            document.patch(name, values, replace=True, times_ms=times_ms)
+        if "desired" in self.values:
+            marks.take_over(document, [marks.EVERYTHING])
+        document.count_from(self._given.version)

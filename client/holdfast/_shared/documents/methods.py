@@ -10,7 +10,17 @@ from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import listing, marks, patches, schema
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
-from holdfast._shared.documents.store import SCHEMA_KEY, Store, read_document, unless_changed, write_document
+from holdfast._shared.documents.store import (
+    FULL,
+    SCHEMA_KEY,
+    Store,
+    deleted_version,
+    keep_version,
+    read_document,
+    read_or_begin,
+    unless_changed,
+    write_document,
+)
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.revised import ending_with
 from holdfast.errors import HoldfastError, Reason, error
@@ -25,7 +35,6 @@ _BYTES_MAX: Final = {
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
 _NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
-_FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
 @lru_cache
@@ -47,17 +56,23 @@ def check_request(request: Any) -> None:
         raise invalid("section", f"must be desired, reported or labels, not {request.section[:40]!r}")
 
 
-async def _fetch(store: Store, device: str) -> Document:
-    """Reads a document for the device itself. Its rollouts learn that before the device gets their values."""
+async def _look(store: Store, device: str, *, is_fetch: bool) -> Document:
+    """Reads a document. It first stores what the answer will fix: the version of a copy, and a fetch.
+
+    is_fetch: it is for the device itself. Its rollouts learn that before the device gets their values.
+    """
     while True:
         document = await read_document(store, device)
-        if not document.record.marks or store.age_ms or not marks.note_fetch(document):
+        if store.age_ms:
+            return document
+        has_fetched = is_fetch and document.record.marks and marks.note_fetch(document)
+        if not has_fetched and not document.has_leapt:
             return document
         try:
             if await write_document(store, document):
                 return document
         except HoldfastError as problem:
-            if problem.reason not in _FULL:
+            if problem.reason not in FULL:
                 raise
             return document
 
@@ -116,10 +131,11 @@ async def _write(
         since: a point that the device has applied.
     """
     while True:
-        value, revision = await store.read(request.device.encode())
-        document, receipt = Document(request.device, value, revision, store.now_ms, store.home), None
+        document, receipt = await read_or_begin(store, request.device), None
+        revision = document.key_revision
         if request.request_id and content:
-            receipt = document.receipt(request.request_id, content)
+            # After a restart, a device may use an id again.
+            receipt = document.receipt(request.request_id, f"{content}{request.sequence or ''}")
             earlier = document.earlier(receipt, request.waited_ms and request.waited_ms + store.elapsed_ms)
             if earlier is not None:
                 return document, earlier.answer - 1, b"", earlier
@@ -134,6 +150,7 @@ async def _write(
         should_write = not store.age_ms and (
             ("reported" in texts and _hear(document, request))
             or is_later
+            or document.has_leapt
             or (receipt and not request.first_attempt)
         )
         if not must_write and not should_write:
@@ -147,7 +164,7 @@ async def _write(
             if stored := await write_document(store, document):
                 return document, document.key_revision if has_changed else before, stored, None
         except HoldfastError as problem:
-            if must_write or problem.reason not in _FULL:
+            if must_write or problem.reason not in FULL:
                 raise
             return document, before, b"", None  # a full cluster still sends devices their settings
 
@@ -155,7 +172,8 @@ async def _write(
 def _hear(document: Document, request: Any) -> bool:
     """Records a sync or report. Returns whether the contact alone requires a write."""
     if document.record.marks:
-        return document.hear() | marks.note_contact(document, is_sync=type(request) is pb.DevicesSyncRequest)
+        is_sync = type(request) is pb.DevicesSyncRequest
+        return document.hear() | marks.note_contact(document, is_sync=is_sync, reported=request.reported)
     return document.hear()
 
 
@@ -213,7 +231,7 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
     if not store.home.seals:
         raise unfinished_upgrade("document")
     imported, results = Imported(request.document), pb.DevicesImportResponse
-    if (rules := await store.schema()) and imported.values["desired"]:
+    if (rules := await store.schema()) and imported.values.get("desired"):
         schema.check(rules, imported.values["desired"])
     content = f"{imported.values} {request.document.version} {request.overwrite}"
     while True:
@@ -228,6 +246,8 @@ async def import_document(store: Store, request: pb.DevicesImportRequest) -> pb.
             if not request.overwrite or (is_same and request.document.version <= document.version):
                 result = results.RESULT_UNCHANGED if is_same else results.RESULT_KEPT
                 return results(result=result, version=document.version)
+        elif (last := await deleted_version(store, request.device)) != request.document.version:
+            document.count_from(last + 1)  # with the same version, the deleted document comes back
         imported.apply(document)
         if request.request_id:
             document.record.receipts.append(receipt)
@@ -242,13 +262,13 @@ async def missed(
 ) -> pb.DevicesWatchResponse:
     """One response of a watch. for_device: the caller may be the device, or its gateway."""
     section = request.section or "desired"
-    document = await (_fetch if for_device and section == "desired" else read_document)(store, request.device)
+    document = await _look(store, request.device, is_fetch=for_device and section == "desired")
     changes = document.changes(section, request.since)
     return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
 
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
-    document = await (_fetch if request.fetch else read_document)(store, request.device)
+    document = await _look(store, request.device, is_fetch=request.fetch)
     return pb.DevicesGetResponse(
         document=document.message(with_fields=True) if document.key_revision else None
     )
@@ -262,9 +282,10 @@ async def delete(store: Store, request: pb.DevicesDeleteRequest) -> pb.DevicesDe
             break
         _check_revision(document, ["desired"], _condition(request))
         _check_version(document, request)
-        removal = cache.Delete(
-            if_revision=document.key_revision, removes=store.has_queues
-        )  # its row goes too
+        if document.version:
+            await keep_version(store, document)
+        # `removes` deletes its row of write-behind too.
+        removal = cache.Delete(if_revision=document.key_revision, removes=store.has_queues)
         if await unless_changed(store, document, cache.Operation(delete=removal)):
             return pb.DevicesDeleteResponse(deleted=True, version=document.version)
     return pb.DevicesDeleteResponse()

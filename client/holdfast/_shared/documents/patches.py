@@ -291,7 +291,7 @@ def agrees(wanted: Any, actual: Any) -> bool:
         return type(actual) is str and _composed(wanted) == _composed(actual)
     if {kind, type(actual)} == {int, float}:
         return Decimal(repr(wanted)) == Decimal(repr(actual))  # 1e23 is not exactly 10 ** 23
-    return kind is type(actual) is float and _is_float32_of(wanted, actual)
+    return kind is type(actual) is float and _is_rounded(wanted, actual)
 
 
 def _is_same(wanted: Any, actual: Any) -> bool:
@@ -312,11 +312,13 @@ def _composed(text: str) -> str:
     return unicodedata.normalize("NFC", text)
 
 
-def _is_float32_of(wanted: float, actual: float) -> bool:
-    """Whether `actual` is what a device prints that keeps `wanted` in 32 bits: 21.299999 for 21.3.
+def _is_rounded(wanted: float, actual: float) -> bool:
+    """Whether `actual` is what a device prints that has `wanted`, such as 21.299999 for 21.3 in 32 bits.
 
     A tolerance would hide small changes of a setting. So would whole numbers, and those with few digits.
     """
+    if float(f"{wanted:.15g}") == actual:  # cJSON prints no more of a double
+        return True
     digits = len(Decimal(repr(actual)).as_tuple().digits)
     if digits < FLOAT32_DIGITS or actual.is_integer() or abs(wanted) >= 1 << 24:
         return False

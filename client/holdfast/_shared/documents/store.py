@@ -16,6 +16,11 @@ from holdfast.v1 import cache_pb2 as cache
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
+DELETED_PREFIX: Final = b"\xffdeleted/"
+"""Followed by a device's name: the key that keeps the last version of its deleted document."""
+DELETED_MS: Final = 48 * 3600_000
+"""As at AWS."""
+FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
 
 
 class Store(Protocol):
@@ -85,3 +90,28 @@ async def unless_changed(store: Store, document: Document, operation: cache.Oper
         if problem.reason is Reason.CONDITION_FAILED:
             return 0
         raise
+
+
+async def keep_version(store: Store, document: Document) -> None:
+    """Call it before the document is deleted. A full namespace keeps none, as deleting must make room."""
+    put = cache.Put(value=b"%d" % document.version, ttl_ms=DELETED_MS)
+    try:
+        await store.ask(cache.Operation(key=DELETED_PREFIX + document.device.encode(), put=put))
+    except HoldfastError as problem:
+        if problem.reason not in FULL:
+            raise
+
+
+async def deleted_version(store: Store, device: str) -> int:
+    """What `keep_version` has stored; 0: nothing."""
+    value, _ = await store.read(DELETED_PREFIX + device.encode())
+    return int(value[:10]) if value.isdigit() else 0
+
+
+async def read_or_begin(store: Store, device: str) -> Document:
+    """As `read_document`, for a call that creates a missing one. That counts on from a deleted one."""
+    value, revision = await store.read(device.encode())
+    document = Document(device, value, revision, store.now_ms, store.home)
+    if not revision and document.version:
+        document.count_from(await deleted_version(store, device) + 1)
+    return document

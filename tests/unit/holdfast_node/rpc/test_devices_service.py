@@ -99,20 +99,20 @@ def test_syncs_read_as_columns_and_each_gets_its_own_document(run: Run) -> None:
             '{"d":1}',
             *[Reason.UNKNOWN_NAMESPACE] * 3,
         ]
-        assert node.reads == {GET_MANY: 7, GET: 2}
+        assert node.reads == {GET_MANY: 7, GET: 3}  # one for the version of a deleted "new"
 
     run(scenario)
 
 
 def test_calls_for_one_device_take_turns_and_leave_no_lock(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a conflict, each reads once."""
+    """Without a conflict, each reads once. The first also looks for the version of a deleted document."""
     monkeypatch.setattr(devices_service, "BEHIND_LOCKS_MAX", 4)
 
     async def scenario(node: Node) -> None:
         found = await asyncio.gather(*(node.sync("d", {name: 1}) for name in "abcdefg"))
 
         assert [each is Reason.BUSY for each in found] == [False] * 5 + [True] * 2
-        assert node.reads.total() == 5
+        assert node.reads.total() == 6
         assert [*(await node.client.devices.get("d")).reported] == [*"abcde"]
         assert (node.service._locks, node.service._tasks, node.service._behind_locks) == ({}, {}, 0)
 

@@ -35,6 +35,32 @@ def test_a_version_rises_with_changes_and_not_with_contact(client):
     assert call(client, "Delete", if_version=2).version == 2
 
 
+def test_a_version_goes_on_for_two_days_after_a_deletion(client):
+    """Whichever call creates the next document. An import of the deleted one keeps its version."""
+    devices = client.devices
+    assert imported(client, "{}", 40)[1] == 40
+    for version, create in (
+        (40, lambda: imported(client, "{}", 40)),
+        (41, lambda: imported(client, "{}", 7)),
+        (42, lambda: devices.sync("d")),
+        (43, lambda: devices.update("d", {"a": 1}, if_version=0)),
+    ):
+        assert devices.delete("d")
+        assert (devices.get("d"), [*devices.list()], devices.count().total) == (None, [], 0)
+        client.advance(48 * 3600_000 - 1)
+        create()
+        assert devices.get("d").version == version
+    devices.delete("d")
+    client.advance(48 * 3600_000)
+    assert devices.sync("d").version == 1
+
+
+def test_a_device_that_reports_a_value_in_place_of_an_object_has_drifted(client):
+    """It has none of the inner fields."""
+    client.devices.update("d", {"wifi": {"ssid": "a"}}, reported={"wifi": False})
+    assert client.devices.update("d", {"wifi": {"ssid": "a"}}).resent == {"wifi": {"ssid": "a"}}
+
+
 def test_a_value_is_sent_again_to_a_device_that_has_drifted(client):
     """Only that one, unless all are asked for."""
     devices, wanted = client.devices, {"lock": "open", "light": 1, "new": 1, "gone": None}
@@ -66,6 +92,19 @@ def test_the_late_attempt_of_a_report_that_changed_nothing_does_not_count(client
     for state, request_id in (("closed", "a"), ("closed", "b"), ("open", "c"), ("closed", "b")):
         call(client, "Sync", reported=f'{{"door":"{state}"}}', request_id=request_id)
     assert client.devices.get("d").reported == {"door": "open"}
+
+
+def test_a_report_with_an_old_id_and_a_new_sequence_counts(client):
+    """The device has restarted, and numbers its ids from the beginning."""
+    for sequence, (state, request_id) in enumerate((("closed", "1"), ("open", "2"), ("closed", "1")), 1):
+        call(client, "Sync", reported=f'{{"door":"{state}"}}', request_id=request_id, sequence=sequence)
+    assert client.devices.get("d").reported == {"door": "closed"}
+
+
+def test_a_double_agrees_with_its_first_15_digits(client):
+    """As cJSON prints it."""
+    client.devices.update("d", {"a": 0.1 + 0.2, "b": 0.30000000000001}, reported={"a": 0.3, "b": 0.3})
+    assert [*client.devices.get("d").delta] == ["b"]
 
 
 def test_the_sdk_writes_nothing_for_a_report_that_changes_nothing(client):
