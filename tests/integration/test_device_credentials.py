@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import queue
 import shlex
 
 import grpc
@@ -12,9 +13,13 @@ from click.testing import CliRunner
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_cli.app import root
+from holdfast_cli.server.mosquitto import HOST, PROGRAM
+from holdfast_worker.mqtt.topics import spelling
+from paho.mqtt import client as paho
 
 from tests.certificates import variables
 from tests.device_names import NAMES
+from tests.integration.mqtt_devices import shipped_broker
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 
@@ -41,7 +46,7 @@ def cluster(tmp_path_factory):
         found.key = found.home / "lamps.key"
         found.signed = lines(found, f"token create lamps --devices - --key {found.key}")
         found.files = lines(
-            found, f"certs client lamps --devices - --dir {found.certificates.authority.folder}"
+            found, f"certs client lamps --devices - --mqtt --dir {found.certificates.authority.folder}"
         )
         found.settle()
         yield found
@@ -94,6 +99,57 @@ def test_each_name_reaches_its_document_and_no_other(cluster, kind):
     for namespace in NAMESPACES:
         with cluster.connect(cluster.token, namespace=namespace) as client:
             assert sorted(device.name for device in client.devices.list()) == sorted(NAMES)
+
+
+def may_ask(broker, files, name):
+    """Whether the broker lets the holder of these files send a request for the device."""
+    client, answers = paho.Client(paho.CallbackAPIVersion.VERSION2, "x", protocol=paho.MQTTv5), queue.Queue()
+    client.tls_set(str(broker.certificates.authority.bundle), files["file"], files["key_file"])
+    client.on_connect = lambda *_: client.publish(f"$aws/things/{spelling(name)}/shadow/get", "", 1)
+    client.on_publish = lambda _client, _data, _id, reason, _properties: answers.put(reason)
+    client.connect(HOST, broker.port)
+    client.loop_start()
+    try:
+        return not answers.get(timeout=60).is_failure
+    finally:
+        client.disconnect()
+        client.loop_stop()
+
+
+@pytest.mark.skipif(PROGRAM is None, reason="needs mosquitto")
+def test_the_shipped_rules_of_mosquitto_give_each_certificate_its_own_shadow(cluster, tmp_path):
+    """The command is that for the nodes. Without --mqtt, the broker lets a name like a user's do nothing."""
+    with shipped_broker(tmp_path) as broker:
+        command = f"certs client lamps --devices - --dir {broker.certificates.authority.folder}"
+        files, plain = lines(cluster, f"{command} --mqtt"), lines(cluster, command)
+
+        assert [name for name in NAMES if not may_ask(broker, files[name], name)] == []
+        assert not may_ask(broker, files["lamp-17"], "Lamp-17")
+        assert not may_ask(broker, plain["lamp-17"], "device#lamp-17")
+
+
+def test_a_device_is_shut_out_by_its_name(cluster):
+    """Its token and its certificate, on each node. The user of that name stays in."""
+    own = {"namespace": "ordered", "device": "admin"}
+    token, request = cluster.signed["admin"]["secret"], pb.DevicesGetRequest(**own)
+
+    def statuses():
+        found = set()
+        for node in cluster.nodes.values():
+            with node.channel(tls_of(cluster, "admin")) as channel:
+                found |= {status(DevicesStub(channel).Get, request, each) for each in ("", token)}
+        return found
+
+    with cluster.nodes[2].channel(tls_of(cluster, "admin")) as channel:
+        next(watch := DevicesStub(channel).Watch(pb.DevicesWatchRequest(**own), timeout=60))
+        cluster.run("token revoke --device admin")
+        with pytest.raises(grpc.RpcError, match="device 'admin' is revoked"):
+            next(watch)
+    cluster.settle()
+    assert statuses() == {"UNAUTHENTICATED"}
+    cluster.run("certs unrevoke --device admin")
+    cluster.settle()
+    assert statuses() == {"OK"}
 
 
 def test_the_sdk_works_with_the_longest_token(cluster):

@@ -62,7 +62,8 @@ class Change:
             raise _refused(
                 f"users, roles, tokens and revoked keys may be {ROWS_MAX} with {TABLE_BYTES_MAX} bytes"
                 " together: delete some, cover many certificates by one user with *, or sign the tokens of"
-                " devices with `holdfast token create --devices` or `--key`"
+                " devices with `holdfast token create --devices` or `--key`. Revoking a signing key frees the"
+                " rows of its revoked tokens"
             )
         if not after.enabled or (self.rows.keys().isdisjoint(self._table.rows) and not self._adds_user()):
             return
@@ -235,6 +236,8 @@ class Change:
 
     def _new_token(self, user: str, request: Any, device: str = "") -> pb.ApiToken:
         """A row without id and hash. Makes room for it."""
+        if device and REVOKED + revocation_key(device) in self._table.rows:
+            raise _refused(f"device {device[:80]!r} is revoked: see `holdfast certs unrevoke --device`")
         if request.ttl_ms > TTL_MS_MAX:
             raise _invalid("ttl_ms", f"may be {TTL_MS_MAX}, is {request.ttl_ms}")
         if len(request.description.encode()) > DESCRIPTION_BYTES_MAX or not request.description.isprintable():
@@ -284,11 +287,14 @@ class Change:
         elif device:
             if problem := name_problem(device, token.user):
                 raise _invalid("device", problem)
-            self._revoke(revocation_key(token.id, device), f"token {token.id} of {device}")
+            self._revoke(revocation_key(device, token.id), f"token {token.id} of {device}")
             token.device = device
         else:
             self.rows[TOKEN + token.id] = b""
             self._revoke(token.sha256.hex(), f"tokens {token.id}")  # or the key's next use would revive them
+            for each in self._table.each(REVOKED):
+                if each.name.startswith(f"token {token.id} of "):
+                    self.rows[REVOKED + each.key] = b""
         return {"token": listed(token)}
 
     def _revoke(self, key: str, name: str) -> pb.Revocation:

@@ -146,8 +146,16 @@ class Gate:
         return found
 
     def _by_name(self, name: str, device: str) -> Identity:
-        if device:
-            return self._as_device(name, device)
+        found = self._as_device(name, device) if device else self._as_user(name)
+        grants = found.grants
+        # A caller that has the document of its own name is that device. An administrator must stay in.
+        is_device = grants is not None and grants.is_device and not grants.is_admin
+        if is_device and revocation_key(device or name) in self.revoked:
+            problem = f"device {device or name!r} is revoked: ask an administrator"
+            return found._replace(grants=None, problem=problem)
+        return found
+
+    def _as_user(self, name: str) -> Identity:
         if name in (NODE, LOCAL):
             return Identity(name, EVERYTHING)
         if name == JOINING:
@@ -183,7 +191,7 @@ class Gate:
             return False
         if not token.signs:
             return True
-        keys = token.sha256.hex(), revocation_key(token.id, claim.device)
+        keys = token.sha256.hex(), revocation_key(claim.device, token.id)
         return bool(claim.device) and self.revoked.isdisjoint(keys)
 
     def _by_token(self, claim: Claim) -> Identity:

@@ -119,6 +119,11 @@ class Grants:
     def administers(self, namespace: str) -> bool:
         return self.is_admin or (namespace != JOBS_NAMESPACE and (ADMIN, namespace, b"") in self.rights)
 
+    @property
+    def is_device(self) -> bool:
+        """In any namespace."""
+        return any(permission == DEVICE for permission, _, _ in self.rights)
+
     def is_device_in(self, namespace: str) -> bool:
         is_granted = (DEVICE, namespace, b"") in self.rights or (DEVICE, ALL, b"") in self.rights
         return is_granted and namespace != JOBS_NAMESPACE

@@ -24,8 +24,7 @@ from holdfast_node.requests.methods import Method
 log = logging.getLogger(__name__)
 
 AUTHORIZATION_BYTES_MAX: Final = 4096
-"""Room for the longest name of a device, encoded in a token or by a node that forwards."""
-"""No API token is longer, so the rest is not kept."""
+"""Room for the longest name of a device, in a token or from a node that forwards. The rest is not kept."""
 ENCODING_BYTES_MAX: Final = 32
 """The same for the name of a compression."""
 PONG_S: Final = 0.005

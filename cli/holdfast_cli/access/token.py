@@ -11,6 +11,7 @@ from holdfast._shared.device_names import SignedToken, id_of, revocation_key
 from holdfast_cli.access import signing
 from holdfast_cli.access.calls import Fields, ask, change, note_behind, print_rows, time_text
 from holdfast_cli.access.device_options import device_options, names_of
+from holdfast_cli.access.revoking import revoke_device
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
 from holdfast_cli.output import count_text, json_line, print_json
 from holdfast_cli.parameters import MILLISECONDS
@@ -25,6 +26,14 @@ $ (umask 077; holdfast token create lamps --devices names.txt --key lamps.key > 
 
 # Locked out? On any node, as the owner of its data directory
 $ holdfast token create admin --endpoints unix:/var/lib/holdfast/data/admin.sock
+"""
+
+_REVOKE = """
+# End a token
+$ holdfast token {name} 3f9c2a7b10d4e865
+
+# Shut out a device, whatever tokens and certificates it has
+$ holdfast token {name} --device lamp-17
 """
 
 
@@ -82,6 +91,8 @@ def create(
         change(options, "CreateDeviceToken", done, device=device, **request)
     else:
         _create_signed(options, request, names, signing.Signer(key), as_lines=devices is not None)
+        if key is None and ttl_ms:
+            note("warning: without --key these tokens cannot be extended, so the devices will need new ones")
 
 
 def _create_signed(
@@ -91,7 +102,9 @@ def _create_signed(
     token_id = id_of(signer.public_key)
     revoked = {row["key"] for row in ask(options, "ListRevocations")["revocations"]}
     for name in names if revoked else ():
-        if revocation_key(token_id, name) in revoked:
+        if revocation_key(name) in revoked:
+            raise CommandError(f"device {name!r} is revoked: leave it out, or see `certs unrevoke --device`")
+        if revocation_key(name, token_id) in revoked:
             raise CommandError(f"this key's token of {name!r} is revoked: create another without --key")
     answer = ask(options, "CreateDeviceToken", writes=True, public_key=signer.public_key, **request)
     found = answer["change"] | answer["token"]
@@ -126,13 +139,21 @@ def show(options: Options, token_id: str) -> None:
 
 
 def _register_revoke(group: click.Group, name: str) -> None:
-    @verb(group, name, f"# End a token\n$ holdfast token {name} 3f9c2a7b10d4e865")
-    @click.argument("token_id", metavar="ID")
-    @click.option("--device", metavar="NAME", help="Of signed tokens with this id, only this device's.")
+    @verb(group, name, _REVOKE.format(name=name))
+    @click.argument("token_id", metavar="[ID]", required=False)
+    @click.option(
+        "--device", metavar="NAME",
+        help="Without ID, all tokens and certificates of this device. Else its signed token with that id.",
+    )  # fmt: skip
     @click.option("--all-devices", is_flag=True, help="All signed tokens with this id, and their key.")
     @cluster_options
-    def revoke(options: Options, token_id: str, device: str | None, all_devices: bool) -> None:
+    def revoke(options: Options, token_id: str | None, device: str | None, all_devices: bool) -> None:
         """Ends a token, also on open connections. revoke and delete do the same."""
+        if token_id is None:
+            if device is None or all_devices:
+                raise click.UsageError("give the ID of a token, or only --device NAME")
+            revoke_device(options, device)
+            return
         if device is None and not all_devices and (signed := SignedToken.parse(token_id.strip())):
             device = signed.device
         done = f"token {_id(token_id)}{f' of device {device!r}' if device else ''} is revoked"

@@ -12,6 +12,7 @@ import os
 import re
 import secrets
 import sys
+import warnings
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -21,7 +22,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
-from holdfast._shared.device_names import URI_START, USER_NAME, named_in, uri_of
+from holdfast._shared.device_names import URI_START, named_in, uri_of
 from holdfast._shared.network.credentials import FILE_BYTES_MAX
 from holdfast._shared.network.x509 import fields_of
 
@@ -31,7 +32,6 @@ from holdfast_cli.safe_files import replace_file
 BACKDATED = timedelta(hours=1)
 """A certificate is valid so long before it was made, for machines whose clock is behind."""
 _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
-COMMON_NAME_BYTES_MAX = 64
 _PEM = serialization.Encoding.PEM
 
 
@@ -83,12 +83,8 @@ class Authority:
         """Writes STEM.crt and STEM.key: for a node if there are hosts, otherwise for a client."""
         return self._issue(stem, name, [*map(_host, hosts)], valid_for, now, is_node=bool(hosts))
 
-    def issue_for_device(self, stem: str, user: str, device: str, valid_for: timedelta) -> Path:
+    def issue_for_device(self, stem: str, name: str, user: str, device: str, valid_for: timedelta) -> Path:
         """As `issue`. user: empty for the one that covers the device's name."""
-        name = device
-        if USER_NAME.fullmatch(device) or len(device.encode()) > COMMON_NAME_BYTES_MAX:
-            # With a space it is no user's name, which a node that does not read the URI would take it for.
-            name = f"device {device}".encode()[:COMMON_NAME_BYTES_MAX].decode(errors="ignore")
         uri = x509.UniformResourceIdentifier(uri_of(user, device))
         return self._issue(stem, name, [uri], valid_for, None, is_node=False)
 
@@ -155,9 +151,11 @@ def _fields(certificate: x509.Certificate) -> dict[str, Any]:
     user, device = next((named_in(name) for name in others if name.startswith(URI_START)), (None, None))
     is_ca = x509.BasicConstraints in found and found[x509.BasicConstraints].ca
     start, end, now = certificate.not_valid_before_utc, certificate.not_valid_after_utc, datetime.now(UTC)
+    with _long_names():
+        name = _name_text(certificate.subject)
     return {
         "kind": "ca" if is_ca else "device" if device is not None else "node" if hosts else "client",
-        "name": _name_text(certificate.subject),
+        "name": name,
         "hosts": hosts,
         "issuer": _name_text(certificate.issuer),
         "valid_from": start.isoformat(),
@@ -170,7 +168,16 @@ def _fields(certificate: x509.Certificate) -> dict[str, Any]:
 
 
 def _name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
+    with _long_names():
+        return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text, _validate=False)])
+
+
+@contextlib.contextmanager
+def _long_names() -> Iterator[None]:
+    """RFC 5280 allows a common name 64 characters. A broker needs the whole name, and OpenSSL takes it."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Attribute's length")
+        yield
 
 
 def _name_text(name: x509.Name) -> str:

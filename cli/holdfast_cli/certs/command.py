@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -15,7 +14,9 @@ from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
 
 from holdfast_cli.access.calls import ask, change, print_rows, time_text
 from holdfast_cli.access.device_options import device_options, names_of
+from holdfast_cli.access.revoking import key_of, revocation_name, revoke_device
 from holdfast_cli.certs import authority
+from holdfast_cli.certs.devices import Subject, subject_of
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
 from holdfast_cli.output import count_text, print_json, print_json_line, print_table
 from holdfast_cli.safe_files import locked
@@ -54,6 +55,9 @@ $ holdfast certs client billing
 # For one device, and for a fleet. The user lamps has the permission device
 $ holdfast certs client lamps --device a4:cf:12:00:00:01
 $ holdfast certs client lamps --devices names.txt > files.jsonl
+
+# For the nodes and for an MQTT broker
+$ holdfast certs client lamps --device lamp-17 --mqtt
 """
 
 _RENEW = """
@@ -78,6 +82,9 @@ $ holdfast certs revoke certs/billing.crt
 
 # The same by its key, from `certs show -o json` or the audit log
 $ holdfast certs revoke 7d865e959b2466918c9863afca942d0fb89d7c9ac0c99bafc3749504ded97730
+
+# Shut out a device, whatever certificates and tokens it has
+$ holdfast certs revoke --device lamp-17
 """
 
 _folder_option = click.option(
@@ -156,13 +163,18 @@ def node(
 
 @click.argument("name")
 @device_options
+@click.option(
+    "--mqtt", is_flag=True,
+    help="Make the device's name the common name, for a broker. Finish an upgrade first: nodes of earlier"
+    " releases take it for a user.",
+)  # fmt: skip
 @_days_option
 @_replace_option
 @_folder_option
 @output_option
 def client(
-    options: Options, name: str, device: str | None, devices: Path | None, days: int, replace: bool,
-    folder: Path,
+    options: Options, name: str, device: str | None, devices: Path | None, mqtt: bool, days: int,
+    replace: bool, folder: Path,
 ) -> None:  # fmt: skip
     """Makes the certificate of the user NAME: NAME.crt and NAME.key.
 
@@ -170,15 +182,17 @@ def client(
     of a device get a name that suits every file system. With --devices it prints a line of JSON for each, and
     keeps the files that exist.
     """
-    names = names_of(name, device, devices)
+    subjects = [subject_of(name, each, for_broker=mqtt) for each in names_of(name, device, devices)]
     if devices is not None:
-        _issue_many(options, folder, name, names, days, replace)
+        _issue_many(options, folder, subjects, days, replace)
     elif device is not None:
-        _print(options, [_issue_for_device(folder, name, device, days, replace)])
+        _print(options, [_issue_for_device(folder, subjects[0], days, replace)])
+    elif mqtt:
+        raise click.UsageError("--mqtt is for devices: add --device NAME or --devices FILE")
     elif USER_PATTERN.fullmatch(name):
         raise click.UsageError(f"{name} stands for many: add --device NAME or --devices FILE")
     elif not (USER_NAME.fullmatch(name) or "/" in name or name_problem(name)):
-        _print(options, [_issue_for_device(folder, "", name, days, replace)])
+        _print(options, [_issue_for_device(folder, subject_of("", name, for_broker=False), days, replace)])
         if not options.is_json:
             note(
                 f"no user can have the name {name!r}, so the certificate reaches only this device's document"
@@ -187,6 +201,8 @@ def client(
         raise click.UsageError(f"names that start with {NODE_NAME} are for nodes: choose another one")
     else:
         _print(options, [_issue(folder, name, name, (), days, replace)])
+    if not options.is_json and not all(subject.suits_broker for subject in subjects):
+        note("this is for the nodes. For an MQTT broker too, add --mqtt")
 
 
 @click.argument("names", nargs=-1)
@@ -199,7 +215,9 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
         named = [folder / f"{_checked(Path(name).name.removesuffix('.crt'))}.crt" for name in names]
         old = {file: authority.describe(file)[0] for file in named or _files_in(folder)}
         issued = [
-            signer.issue_for_device(file.stem, fields["user"], fields["device"], timedelta(days))
+            signer.issue_for_device(
+                file.stem, fields["name"], fields["user"], fields["device"], timedelta(days)
+            )
             if fields["kind"] == "device"
             else signer.issue(file.stem, fields["name"], fields["hosts"], timedelta(days))
             for file, fields in old.items()
@@ -216,15 +234,19 @@ def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
     _print(options, files or _files_in(folder))
 
 
-@click.argument("certificate", metavar="FILE|KEY")
+@click.argument("certificate", metavar="[FILE|KEY]", required=False)
+@click.option("--device", metavar="NAME", help="All certificates and tokens of this device. Needs rights on.")
 @cluster_options
-def revoke(options: Options, certificate: str) -> None:
+def revoke(options: Options, certificate: str | None, device: str | None) -> None:
     """Shuts out every certificate with this public key, also on open connections.
 
     Refused while a node of the cluster uses the key, or you do.
     """
-    found = _named(certificate)
-    change(options, "RevokeCertificate", f"the key {found['key']} is revoked", **found)
+    found = _named(certificate, device)
+    if device is not None:
+        revoke_device(options, device)
+    else:
+        change(options, "RevokeCertificate", f"the key {found['key']} is revoked", **found)
 
 
 @cluster_options
@@ -235,22 +257,28 @@ def revoked(options: Options) -> None:
     print_rows(options, found, columns, lambda row: [(row["key"], row["name"], time_text(row["revoked_ms"]))])
 
 
-@click.argument("certificate", metavar="FILE|KEY")
+@click.argument("certificate", metavar="[FILE|KEY]", required=False)
+@click.option("--device", metavar="NAME", help="Undo `revoke --device`. Its earlier credentials work again.")
 @cluster_options
-def unrevoke(options: Options, certificate: str) -> None:
+def unrevoke(options: Options, certificate: str | None, device: str | None) -> None:
     """Undoes a revocation."""
-    key = _named(certificate)["key"]
-    change(options, "UnrevokeCertificate", f"the key {key} is no longer revoked", key=key)
+    key = _named(certificate, device)["key"]
+    what = f"the key {key}" if device is None else f"device {device!r}"
+    change(options, "UnrevokeCertificate", f"{what} is no longer revoked", key=key)
 
 
-def _named(text: str) -> dict[str, Any]:
-    """The key that the text gives. For a file, also the name and the hosts of its first certificate."""
+def _named(text: str | None, device: str | None) -> dict[str, Any]:
+    """The key that is meant. For a file, also the name and the hosts of its first certificate."""
+    if (text is None) == (device is None):
+        raise click.UsageError("give one of FILE, KEY and --device NAME")
+    if text is None:
+        return {"key": key_of(device or "")}
     if re.fullmatch("[0-9a-fA-F]{64}", text):
         return {"key": text.lower()}
     if not Path(text).exists():
         raise click.UsageError(f"{text[:200]!r} is neither a file nor a key of 64 hex digits")
     found = authority.describe(Path(text))[0]
-    name = "".join(filter(str.isprintable, found["name"])).encode()[:128].decode(errors="ignore")
+    name = revocation_name(found["name"])
     return {"key": found["key"], "name": name, "hosts": [host.lower() for host in found["hosts"]]}
 
 
@@ -287,33 +315,24 @@ def _free(folder: Path, stem: str, replace: bool) -> str:
     return stem
 
 
-def _stem_of(user: str, device: str) -> str:
-    """The hash keeps names apart that differ in case, in special characters, or only at their end."""
-    readable = re.sub("[^A-Za-z0-9]+", "-", device)[:47].strip("-") or "device"
-    return f"{readable}-{hashlib.sha256(f'{user}/{device}'.encode()).hexdigest()[:16]}"
-
-
-def _issue_for_device(folder: Path, user: str, device: str, days: int, replace: bool) -> Path:
+def _issue_for_device(folder: Path, subject: Subject, days: int, replace: bool) -> Path:
     with _opened(folder) as signer:
-        stem = _free(folder, _stem_of(user, device), replace)
-        return signer.issue_for_device(stem, user, device, timedelta(days))
+        return signer.issue_for_device(_free(folder, subject.stem, replace), *subject, timedelta(days))
 
 
-def _issue_many(
-    options: Options, folder: Path, user: str, names: list[str], days: int, replace: bool
-) -> None:
+def _issue_many(options: Options, folder: Path, subjects: list[Subject], days: int, replace: bool) -> None:
     """The key is written before the certificate, so a second run completes an interrupted one."""
     made = 0
     with _opened(folder) as signer, signer.batch():
-        for device in names:
-            file = folder / f"{_stem_of(user, device)}.crt"
+        for subject in subjects:
+            file = folder / f"{subject.stem}.crt"
             if is_new := replace or not (file.exists() and file.stat().st_size):
-                signer.issue_for_device(file.stem, user, device, timedelta(days))
+                signer.issue_for_device(file.stem, *subject, timedelta(days))
             made += is_new
-            key_file = str(file.with_suffix(".key"))
-            print_json_line({"device": device, "file": str(file), "key_file": key_file, "created": is_new})
+            files = {"file": str(file), "key_file": str(file.with_suffix(".key"))}
+            print_json_line({"device": subject.device, **files, "created": is_new})
     if not options.is_json:
-        note(f"made {count_text(made, 'certificate')}, and kept {len(names) - made}")
+        note(f"made {count_text(made, 'certificate')}, and kept {len(subjects) - made}")
 
 
 def _print(options: Options, files: Iterable[Path]) -> None:

@@ -82,6 +82,6 @@ def id_of(public_key: bytes) -> str:
     return hashlib.sha256(public_key).hexdigest()[:16]
 
 
-def revocation_key(token_id: str, device: str) -> str:
-    """Stands for one signed token among the revoked keys."""
+def revocation_key(device: str, token_id: str = "") -> str:
+    """Stands among the revoked keys for all credentials of a device, or for its signed token with this id."""
     return hashlib.sha256(f"{token_id}/{device}".encode()).hexdigest()

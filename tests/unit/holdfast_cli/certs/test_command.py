@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 from holdfast._shared.device_names import USER_NAME
 from holdfast_cli.app import root
+from holdfast_worker.mqtt.topics import spelling
 
 from tests.device_names import NAMES
 
@@ -59,6 +60,9 @@ def test_keys_are_private_and_no_certificate_outlives_its_ca():
         ("client ../x", "a name has"),
         ("client lamp-*", "stands for many"),
         ("client lamp-* --device pump", "does not cover"),
+        ("client lamps --device holdfast-bridge --mqtt", "all shadows"),
+        ("client lamp-17 --mqtt", "add --device"),
+        ("revoke", "one of FILE, KEY and --device"),
         ("client holdfast-node", "are for nodes"),
         ("node --id 1 --replace host:7400", "without a port"),
         ("node 10.0.0.256", "no host name or IP address"),
@@ -87,6 +91,23 @@ def test_a_fleet_gets_its_certificates_with_one_command():
     assert len({row["file"].lower() for row in first}) == len(NAMES)
     assert {(row["user"], row["device"]) for row in shown} == {("lamps", name) for name in NAMES}
     assert not any(USER_NAME.fullmatch(row["name"]) for row in shown), "an older node would see a user"
+    assert all(row["name"] == spelling(row["device"]) or "#" in row["name"] for row in shown), (
+        "a broker would see another device"
+    )
+
+
+def test_the_common_name_for_a_broker_is_the_name_in_topics():
+    """Also after a renewal, and if the device has a certificate for the nodes alone."""
+    Path("names").write_bytes("\n".join(NAMES).encode())
+    assert "add --mqtt" in certs("client lamps --devices names").stderr
+    made = certs("client lamps --devices names --mqtt")
+    certs("renew")
+    files = " ".join(json.loads(line)["file"] for line in made.stdout.splitlines())
+
+    assert "--mqtt" not in made.stderr
+    assert [row["name"] for row in json.loads(certs(f"show {files} -o json").stdout)] == [
+        *map(spelling, NAMES)
+    ]
 
 
 @pytest.mark.parametrize(

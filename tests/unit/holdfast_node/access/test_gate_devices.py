@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 import pytest
-from holdfast._shared.device_names import SignedToken
+from holdfast._shared.device_names import SignedToken, revocation_key
 from holdfast.errors import HoldfastError
 from holdfast.v1 import access_pb2 as pb
 from holdfast_cli.access.signing import Signer
@@ -127,7 +127,8 @@ def test_one_signed_token_is_revoked_alone_and_all_only_if_asked(cluster):
     assert [cluster.reaches(signer.token(name)) for name in ("lamp:a", "lamp:A")] == [None, "lamp:A"]
 
     cluster.revoke(token_id, all_devices=True)
-    assert cluster.reaches(signer.token("lamp:A")) is None
+    assert [cluster.reaches(signer.token(name)) for name in ("lamp:a", "lamp:A")] == [None, None]
+    assert len(cluster.gate.revoked) == 1, "the row of the key replaces those of its tokens"
     with pytest.raises(HoldfastError, match="is revoked"):
         cluster.create(public_key=signer.public_key)
 
@@ -165,3 +166,24 @@ def test_the_token_of_a_device_is_not_that_of_an_administrator(cluster):
 
     with pytest.raises(HoldfastError, match="last token of an administrator"):
         cluster.revoke(cluster.admin.id)
+
+
+def test_a_revoked_name_ends_each_credential_of_the_device_and_no_other(cluster):
+    """Also of a user that is the device. Never of an administrator or a user that only has its name."""
+    cluster.change("set_user", pb.SetUserRequest(name="pump-*", create=True, grant=["lamp"]))
+    cluster.change("set_user", pb.SetUserRequest(name="billing", create=True, grant=["monitor"]))
+    signer = cluster.signer()[0]
+    proofs = (
+        cluster.create(device="pump-1")["secret"], signer.token("pump-1"), Holder("lamps", device="pump-1"),
+        Holder("pump-1"), cluster.change("create_token", pb.CreateTokenRequest(user="pump-1"))["secret"],
+    )  # fmt: skip
+    for name in ("pump-1", "lamps", "billing"):
+        cluster.change("revoke_certificate", pb.RevokeCertificateRequest(key=revocation_key(name)))
+
+    assert [cluster.reaches(proof) for proof in proofs] == [None] * 5
+    assert [cluster.reaches(signer.token(name)) for name in ("pump-10", "Pump-1")] == ["pump-10", "Pump-1"]
+    assert all(cluster.caller(Holder(name)).grants("").may_monitor for name in ("lamps", "billing"))
+    with pytest.raises(HoldfastError, match="'pump-1' is revoked"):
+        cluster.create(device="pump-1")
+    cluster.change("unrevoke_certificate", pb.UnrevokeCertificateRequest(key=revocation_key("pump-1")))
+    assert [cluster.reaches(proof) for proof in proofs] == ["pump-1"] * 5
