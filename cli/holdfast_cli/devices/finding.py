@@ -115,7 +115,7 @@ def _count(
         doubts = {"doubts": [vars(each) for each in found.doubts]} if found.doubts else {}
         print_json({"count": total, **more, **doubts})
     elif by:
-        rows = [(count, *map(showing.cell, values)) for values, count in groups]
+        rows = [(count, *(showing.cell(each) or "(missing)" for each in values)) for values, count in groups]
         print_table(("DEVICES", *map(patches.printable, by)), rows)
     else:
         print_json(total)

@@ -216,7 +216,7 @@ class Devices:
             silent_for: they were not heard for so many seconds, or never. One may show 30 s late.
             stamps: also fetch the revision and time of each field, as `get` does.
             on_doubt: hears at the end of the devices for which a condition has no clear answer. Default:
-                those that have the field are logged as a warning.
+                they are logged as a warning; those without the field only if no device is found.
             timeout_s: for each page.
         """
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
@@ -226,14 +226,16 @@ class Devices:
         if not chosen.where:  # older nodes have only List
             request = pb.DevicesListRequest(**{field.name: value for field, value in chosen.ListFields()})
         request.limit, request.with_fields, tally = listing.PAGE_MAX, flag(stamps, "stamps"), Tally()
+        has_found = False
         async for page in self._pages("Find" if chosen.where else "List", request, timeout_s):
             tally.add_doubts(getattr(page, "doubts", ()))
+            has_found |= bool(page.documents)
             for document in page.documents:
                 yield device_of(document, page.age_ms)
         for doubt in map(doubt_of, tally.message().doubts):
             if on_doubt is not None:
                 on_doubt(doubt)
-            elif doubt.kind != "missing":
+            elif doubt.kind != "missing" or not has_found:
                 log.warning("%s", doubt)
 
     async def count(

@@ -154,6 +154,7 @@ class Doubt:
         about: the condition, or the path of `by`.
         kind: "missing" and "incomparable" ones do not match. For "ambiguous" ones, numbers and versions give
             different answers, as for "1.10" < 1.2: a stored text was taken as a version, a number as such.
+            "similar" ones count as different, as "v1.2.0" for =1.2, or "ECO" for =eco.
         device, value: one of them.
     """
 
@@ -170,6 +171,7 @@ class Doubt:
             "incomparable": f"left out with a value that cannot be compared, such as {example}",
             "ambiguous": f"ordered as {'versions' if isinstance(self.value, str) else 'numbers'}, although"
             f" {'numbers' if isinstance(self.value, str) else 'versions'} would differ, such as {example}",
+            "similar": f"with a similar value that counts as different, such as {example}",
         }[self.kind]
         return patches.printable(f"{self.about}: {self.count} device{'s' * (self.count != 1)} {outcome}")
 

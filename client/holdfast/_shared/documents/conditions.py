@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import operator
 import re
+import unicodedata
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
@@ -28,6 +29,7 @@ Doubt: TypeAlias = "DeviceDoubt.Kind.ValueType"
 Verdict = tuple[bool, Doubt]
 CLEAR, MISSING = DeviceDoubt.KIND_UNSPECIFIED, DeviceDoubt.KIND_MISSING
 INCOMPARABLE, AMBIGUOUS = DeviceDoubt.KIND_INCOMPARABLE, DeviceDoubt.KIND_AMBIGUOUS
+SIMILAR = DeviceDoubt.KIND_SIMILAR
 
 _ORDERS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
@@ -36,32 +38,39 @@ _CONDITION: Final = re.compile(
     r'("(?:[^"\\]|\\.)*"|[^\s"<>=!]+)(?:\s*(<=|>=|!=|==|<|>|=)|\s+(has|in)(?=[\s"\[]))\s*(.*)', re.DOTALL
 )
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-_WORD: Final = re.compile(r"[^\s\"'`<>=!~^&|,;*?()]+")
+_WORD: Final = re.compile(r"[^\s\"'`\u2018-\u201f<>=!~^&|,;*?()]+")
+_KEYWORDS: Final = ("True", "TRUE", "False", "FALSE", "None", "Null", "NULL")
+"""Of Python and SQL. As words, they would find only such texts."""
+_OTHER_SYNTAX: Final = re.compile(r"[][.*?,()'`]|~(?![01])|[:/]$|//")
+_WILDCARD: Final = re.compile(r"[*%]|(?<=[0-9]\.)[xX]$")
 _VERSION: Final = re.compile(r"[vV]?([0-9]+$|[0-9]+(?:\.[0-9]+)+)(?:-([0-9A-Za-z.-]+))?(?:\+[0-9A-Za-z.-]+)?")
 _DIGITS: Final = re.compile("([0-9]+)")
+_ALONE: Final = 'For AND, give each condition by itself. For OR, write PATH in ["a","b"]'
 
 
 def path_of(text: str, field: str) -> patches.Path:
     """Parses a path that begins with its section. Raises INVALID for `field`."""
     if len(text.encode()) > BYTES_MAX:
         raise invalid(field, f"a path has at most {BYTES_MAX} bytes")
-    shown = patches.printable(text[:80])
-    if text.startswith('"'):
-        text = _json(text, field)
-    elif re.search(r"[\[\]*,]", text):
-        raise invalid(
-            field, f"{shown}: name one field, as in reported/leds/0. Put an unusual path in double quotes"
-        )
-    path = tuple(name.replace("~1", "/").replace("~0", "~") for name in text.removeprefix("/").split("/"))
-    if path[0] not in ROOTS or len(path) < 2 or (path[-1] == "" and not shown.startswith('"')):
-        names = [name for name in re.split("[./]", shown) if name not in ("", "state", "properties")]
-        guess = "/".join(names if names[1:] and names[0] in ROOTS else ["reported", *(names[-1:] or "x")])
+    is_quoted = text.startswith('"')
+    path = patches.path_of("/" + (_json(text, field) if is_quoted else text).removeprefix("/"))
+    if path[0] not in ROOTS or len(path) < 2 or (not is_quoted and _OTHER_SYNTAX.search(text)):
         raise invalid(
             field,
-            f"{shown or 'the path'} must be desired, reported, labels or delta, and then names after slashes,"
-            f" such as {guess if names and names[-1] not in ROOTS else 'reported/firmware'}",
+            f"{patches.printable(text[:80]) or 'the path'} must be desired, reported, labels or delta, and"
+            f" then the names of one field after slashes, such as {patches.printable(_guess(text[:80]))}."
+            " If a name has a dot or another sign, put the path in double quotes",
         )
     return path
+
+
+def _guess(text: str) -> str:
+    """The path that someone may mean who knows the queries of AWS, Azure or Ditto."""
+    names = [name for name in re.findall(r"[\w-]+", text) if name not in ("shadow", "state", "properties")]
+    first = names[0].lower() if names else ""
+    if (root := "labels" if first in ("tags", "attributes", "label") else first) in ROOTS:
+        return "/".join([root, *(names[1:] or ["firmware"])])
+    return "/".join(["reported", *(names or ["firmware"])])
 
 
 def value_at(found: Any, names: patches.Path) -> Any:
@@ -81,9 +90,8 @@ def _json(text: str, field: str) -> Any:
         json.loads(text)
         return patches.parsed(f'{{"value":{text}}}', field)["value"]
     except (ValueError, RecursionError, HoldfastError):
-        raise invalid(
-            field, f"{patches.printable(text[:80])} is not one JSON value. Give each condition by itself"
-        ) from None
+        advice = f". {_ALONE}" * (field == "where")
+        raise invalid(field, f"{patches.printable(text[:80])} is not one JSON value{advice}") from None
 
 
 def _natural(text: str) -> tuple[Any, ...]:
@@ -99,6 +107,12 @@ def _version(text: str) -> tuple[Any, ...] | None:
     while numbers and not numbers[-1]:
         numbers.pop()
     return numbers, not found[2], _natural(found[2] or "")
+
+
+def _loose(text: str) -> str:
+    """The same for texts that people take for the same: in another case, or as 1.2 and v1.2.0."""
+    text = unicodedata.normalize("NFC", text).strip().casefold()
+    return str(_version(text) or text)
 
 
 def _is_same(one: Any, other: Any) -> bool:
@@ -124,7 +138,8 @@ class Condition:
         self.text = text
         if not (found := _CONDITION.fullmatch(text.strip())):
             raise self._refusal(
-                "is not PATH, one of = != < <= > >= has in, and VALUE, such as reported/firmware<1.2"
+                "is not PATH, one of = != < <= > >= has in, and VALUE, such as reported/firmware<1.2."
+                " PATH=null finds the devices without a field"
             )
         self.path = path_of(found[1], "where")
         self._operator = "=" if found[2] == "==" else found[2] or found[3]
@@ -141,6 +156,9 @@ class Condition:
             for each, value in zip(written, self._values, strict=True)
             if isinstance(value, str | int | float)
         }
+        self._loose_texts = {_loose(text) for text in self._texts}
+        self._has_text = str in map(type, self._values)
+        self._pattern = _WILDCARD.split(self._value) if type(self._value) is str else []
         self._verdicts: dict[str, Verdict] = {}
         if self._operator in _ORDERS:
             if self._word is None or len(self._word) > ORDERED_CHARS_MAX:
@@ -157,10 +175,10 @@ class Condition:
         if text in ("true", "false", "null") or text.startswith(('"', "[", "{")):
             value = _json(text, "where")
             return value, value if type(value) is str else None
-        if text in ("True", "False", "None") or not _WORD.fullmatch(text):
+        if text in _KEYWORDS or not _WORD.fullmatch(text):
             raise self._refusal(
                 "needs one value: a number, true, false, null, a word, or text in double quotes."
-                " There are no patterns, and each condition is given by itself"
+                f" There are no patterns. {_ALONE}"
             )
         return text, text
 
@@ -184,7 +202,21 @@ class Condition:
             return (self._is_in(value), CLEAR) if type(value) is list else (False, INCOMPARABLE)
         if type(value) in (list, dict) and self._value is not None and type(value) not in map(type, wanted):
             return False, INCOMPARABLE
-        return self._equals(value) != (kind == "!="), CLEAR
+        if self._equals(value):
+            return kind != "!=", CLEAR
+        return kind == "!=", SIMILAR if self._resembles(value) else CLEAR
+
+    def _resembles(self, value: Any) -> bool:
+        """Whether the writer may mean this value too, though it is not equal."""
+        if self._has_text and type(value) in (int, float, bool):
+            value = patches.dumps(value)
+        if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
+            return False
+        if _loose(value) in self._loose_texts:
+            return True
+        if len(parts := self._pattern) < 2:
+            return False
+        return value.startswith(parts[0]) and value.endswith(parts[-1]) and all(p in value for p in parts)
 
     def _equals(self, value: Any) -> bool:
         if type(value) is str:

@@ -9,8 +9,7 @@ from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.search import Search, Tally
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast.errors import DeadlineError, Reason, RefusedError, error
-from holdfast.keys import KEY_BYTES_MAX
+from holdfast.errors import DeadlineError, InvalidError, Reason, RefusedError, error
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceSearch
@@ -28,13 +27,16 @@ async def _scan(
 
     That is a place in the namespace, not in a shard. So no split, merge or retry lets a key count twice.
     """
-    if len(start) > 2 * KEY_BYTES_MAX:
-        raise invalid("page", "must be `next` of the page before")
     scan: Any = {"range": {"prefix": asked.selection.prefix.encode()}, "limit": SCAN_KEYS, "from": start}
     if is_at_shard := store.searches_at_shards:
         scan["device_search"] = asked.SerializeToString()
         scan["limit"] = SCAN_KEYS if asked.limit and search.selection.is_open else SEARCH_KEYS
-    page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+    try:
+        page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+    except InvalidError as problem:
+        if problem.field == "scan.from":
+            raise invalid("page", "must be `next` of the page before, with the same prefix") from None
+        raise
     items = page.items[:]
     if is_at_shard:
         tally.add(pb.DevicesCountResponse.FromString(page.device_tally))
@@ -54,10 +56,13 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
         asked.limit = min(SCAN_KEYS, limit - len(response.documents))
         items, response.next = await _scan(store, asked, search, response.next, tally)
         for item in items:
+            if size >= 2 * PAGE_BYTES:  # with their fields, documents can be far larger than they are stored
+                response.next = store.place_of(item.key)
+                break
             with suppress(RefusedError):  # it is damaged
                 document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
                 response.documents.append(message := document.message(with_fields=request.with_fields))
-                size += (message if request.with_fields else document.record).ByteSize()
+                size += message.ByteSize()
         is_full = len(response.documents) >= limit or size >= PAGE_BYTES
         if is_full or not response.next or store.elapsed_ms >= PAGE_MS:
             break

@@ -22,7 +22,7 @@ DAMAGE: Final = (ValueError, TypeError, AttributeError, StopIteration, Recursion
 Doubts = list[tuple[str, Doubt, Any]]
 """Each has a condition or path, and the value that it has met."""
 
-_scan_value: Final = json.JSONDecoder().scan_once  # type: ignore[attr-defined]
+_scan_value: Final = json.JSONDecoder().scan_once  # type: ignore[attr-defined]  # typeshed lacks it
 
 
 def texts_of(given: object, name: str) -> list[str]:

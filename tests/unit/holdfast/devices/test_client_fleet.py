@@ -30,6 +30,29 @@ def test_a_listing_tells_whom_it_could_not_judge(client, caplog):
     assert "1 device left out" in caplog.text
 
 
+def test_a_misspelled_field_does_not_find_nobody_in_silence(client, caplog):
+    """While some devices match, it is usual that others lack the field."""
+    assert [*client.devices.list("", where="reported/firmware!=null")]
+    assert not caplog.text
+    assert not [*client.devices.list(where="reported/firmwre<1.2")]
+    assert "8 devices left out without this field" in caplog.text
+
+
+def test_a_page_fits_a_response_however_its_documents_grow(client, monkeypatch):
+    """With its fields, a document of 10 KB can have 500 KB. gRPC's clients take 4 MiB."""
+    sizes, call = [], FakeDevices.call
+
+    async def measured(*arguments):
+        sizes.append((response := await call(*arguments)).ByteSize())
+        return response
+
+    monkeypatch.setattr(FakeDevices, "call", measured)
+    for name in (names := [f"n{number:02}" for number in range(12)]):
+        client.devices.update(name, {"x" * 500: dict.fromkeys(map(str, range(1000)), 1)})
+    assert [each.name for each in client.devices.list("n", stamps=True)] == names
+    assert max(sizes) < 4 << 20
+
+
 def test_each_value_has_one_group(client):
     """1 is 1.0, but not true. A value that is too long is in the total only."""
     client.devices.update("i", reported={"firmware": "x" * 300})

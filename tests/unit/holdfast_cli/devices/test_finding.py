@@ -28,6 +28,7 @@ def test_counts(console):
     """The output of --count is as it was."""
     assert console.json("device", "list", "--count") == {"count": 4}
     assert console.run("device", "list", "--count", "--limit", "3").stdout == "3\n"
+    assert "(missing)" in console.run("device", "list", "--count-by", "reported/firmwre").stdout
     assert console.json("device", "list", "--count-by", "reported/firmware", "--limit", "1") == {
         "count": 4,
         "groups": [{"values": {"reported/firmware": "1.1"}, "count": 2}],

@@ -4,9 +4,10 @@ from itertools import combinations
 
 import holdfast
 import pytest
-from holdfast._shared.documents.conditions import AMBIGUOUS, CLEAR, INCOMPARABLE, MISSING, Condition
+from holdfast._shared.documents.conditions import AMBIGUOUS, CLEAR, INCOMPARABLE, MISSING, SIMILAR, Condition
 
 YES, NO, UNORDERED = (True, CLEAR), (False, CLEAR), (False, INCOMPARABLE)
+NEARLY = False, SIMILAR
 
 
 @pytest.mark.parametrize(
@@ -36,12 +37,17 @@ def test_texts_have_the_order_of_their_kind(ascending):
         ("<beta", "1.2", UNORDERED), ("<1.2", None, (False, MISSING)), ("!=1", None, (False, MISSING)),
         ("=null", None, YES), ("=null", [], NO), ("!=null", 0, YES), ("!=null", None, NO),
         ("=1", 1.0, YES), ("=1", True, NO), ("=true", 1, NO), ("=true", "true", YES), ("==1.10", "1.10", YES),
-        ("=1.1", "1.10", NO), ('="1"', 1, NO), ("=007", "007", YES), ("=007", 7, NO), ("!=eco", "off", YES),
+        ("=1.1", "1.10", NO), ('="1"', 2, NO), ("=007", "007", YES), ("=007", 8, NO), ("!=eco", "off", YES),
         ("=9007199254740993", 9007199254740992, NO), ('= "a b"', "a b", YES), ("=[1]", [True], NO),
         ("=[1,2]", [1, 2.0], YES), ("=a", ["a"], UNORDERED), ("!=a", ["a"], UNORDERED),
         (" has a", ["b", "a"], YES), (" has 1", [True], NO), (" has a", "a", UNORDERED),
         (" in [1.10, true]", "1.10", YES), (" in [1, null]", None, YES), (" in [1]", True, NO),
         (" in []", 1, NO), ("=null", "null", NO),
+        ("=1.2", "1.2.0", NEARLY), ("=1.2.0", "v1.2", NEARLY), ("!=1.2", "1.2.0", (True, SIMILAR)),
+        ("=1.2", "1.2-rc1", NO), ('="1"', 1, NEARLY), ("=007", 7, NEARLY), ('="true"', True, NEARLY),
+        ("=eco", "ECO ", NEARLY), ("=é", "e\u0301", NEARLY), (' in ["1.2"]', 1.2, NEARLY),
+        ('="1.*"', "1.3", NEARLY), ("=1.x", "1.3", NEARLY), ("=%co", "eco", NEARLY), ("=1.x", "2.1", NO),
+        ('="a*"', "a*", YES), ("=none", "none", YES),
     ],
 )  # fmt: skip
 def test_verdicts(condition, value, verdict):
@@ -59,6 +65,12 @@ def test_verdicts(condition, value, verdict):
         ("reported/a='x'", "double quotes"), ("reported/a=>1", "one value"), ("reported/a=True", "true"),
         ("reported/a<null", "order"), ("reported/a in 1", "array"), ("reported/a<1e999", "JSON"),
         ("reported/a=" + "[" * 1000, "JSON"), ("reported/a=" + "x" * 1024, "at most 1024"),
+        ("reported/net.mtu=1", "reported/net/mtu"), ("tags.site='oslo'", "labels/site"),
+        ("shadow.reported.a>1", "as reported/a"), ("reported/a:>1", "as reported/a"),
+        ("reported/a~=1", "as reported/a"), ("reported/'a'=1", "as reported/a"), ("reported/a=NULL", "null"),
+        ("reported/a=TRUE", "true"), ("reported/a=\u201ceco\u201d", "double quotes"),
+        ("reported/a=1 OR reported/a=2", "PATH in"), ("reported/a IS NULL", "=null"),
+        ("eq(attributes/a,1)", "PATH"), ("reported//a=1", "as reported/a"),
     ],
     ids=lambda text: text[:20],
 )  # fmt: skip
