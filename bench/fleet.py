@@ -270,14 +270,17 @@ def counting(fleets: list[Fleet], options) -> None:
         "count": lambda: dict(client.devices.count(by="reported/firmware").groups),
         "listing": lambda: Counter(found.reported["firmware"] for found in fleets[-1].client.devices.list()),
     }
-    seconds = defaultdict(list)
+    pids = {f"{fleet.name} {name}": pid for fleet in fleets for name, pid in fleet.pids().items()}
+    seconds, cpu_s = defaultdict(list), defaultdict(list)
     for number in range(options.rounds):
         for name in [*ways][:: -1 if number % 2 else 1]:
-            began = time.monotonic()
+            meter, began = CpuMeter(pids | {"client": os.getpid()}), time.monotonic()
             assert ways[name]() == dict.fromkeys(VERSIONS, each)
             seconds[name].append(time.monotonic() - began)
-    print(f"seconds: count {spread.of(seconds['count'])}, listing {spread.of(seconds['listing'])}")
-    print(f"listing / count: {spread.of_ratios(seconds['listing'], seconds['count'])}")
+            cpu_s[name].append(sum(meter.seconds().values()))
+    for unit, found in (("seconds", seconds), ("CPU seconds of client and nodes", cpu_s)):
+        print(f"{unit}: count {spread.of(found['count'])}, listing {spread.of(found['listing'])}")
+        print(f"  listing / count: {spread.of_ratios(found['listing'], found['count'])}")
     for counts in (0, 1, 8):
         until = time.monotonic() + options.seconds
 
