@@ -86,6 +86,10 @@ def test_each_name_reaches_its_document_and_no_other(cluster, kind):
                     (stub.Update, pb.DevicesUpdateRequest(namespace="hashed", device=name, desired="{}")),
                     (stub.Delete, pb.DevicesDeleteRequest(namespace="hashed", device=name)),
                     (stub.List, pb.DevicesListRequest(namespace="hashed", prefix=name)),
+                    (stub.Find, pb.DevicesFindRequest(namespace="hashed", selection={"prefix": name})),
+                    (stub.Count, pb.DevicesCountRequest(namespace="hashed", selection={"prefix": name})),
+                    (stub.Import, pb.DevicesImportRequest(namespace="hashed", device=name)),
+                    (stub.Get, pb.DevicesGetRequest(namespace="holdfast.jobs", device=name)),
                 )
                 assert {status(*each, token) for each in beyond} == {"PERMISSION_DENIED"}
 
