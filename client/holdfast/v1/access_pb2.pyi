@@ -192,7 +192,9 @@ class Revocation(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     REVOKED_MS_FIELD_NUMBER: _builtins.int
     key: _builtins.str
-    """The SHA-256 of its SubjectPublicKeyInfo in DER, as 64 of [0-9a-f]."""
+    """The SHA-256 of its SubjectPublicKeyInfo in DER, as 64 of [0-9a-f]. That of "/" and a device's name stands for
+    all credentials of the device, while rights are on.
+    """
     name: _builtins.str
     """For people. At most 128 bytes."""
     revoked_ms: _builtins.int

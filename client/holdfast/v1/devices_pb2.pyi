@@ -504,7 +504,8 @@ class DeviceSelection(_message.Message):
     def where(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """At most 16 conditions of 1024 bytes, each PATH OPERATOR VALUE, such as "reported/firmware < 1.2".
 
-        PATH is desired, reported, labels or delta, and then names or indexes after slashes. VALUE is JSON or a word.
+        PATH is desired, reported, labels or delta, and then names or indexes after slashes; as a JSON string if a name has
+        a dot or another sign. VALUE is JSON or a word.
           = !=       The same value, or not. A VALUE without quotes also finds the same text. null: the field is missing.
           < <= > >=  Numbers are ordered as numbers, and texts such as "1.10" or "v2.0.1-rc1" as versions. Two other texts
                      are ordered by character, but their runs of digits as numbers.
@@ -718,6 +719,10 @@ class DeviceDoubt(_message.Message):
         """Numbers and versions give different answers, as for "1.10" < 1.2. A stored text was taken as a version, and a
         stored number as a number.
         """
+        KIND_SIMILAR: DeviceDoubt._Kind.ValueType  # 4
+        """For = != in: their value counts as different, but differs only in case, type or the spelling of a version, or
+        would fit VALUE as a pattern.
+        """
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: DeviceDoubt.Kind.ValueType  # 0
@@ -730,6 +735,10 @@ class DeviceDoubt(_message.Message):
     KIND_AMBIGUOUS: DeviceDoubt.Kind.ValueType  # 3
     """Numbers and versions give different answers, as for "1.10" < 1.2. A stored text was taken as a version, and a
     stored number as a number.
+    """
+    KIND_SIMILAR: DeviceDoubt.Kind.ValueType  # 4
+    """For = != in: their value counts as different, but differs only in case, type or the spelling of a version, or
+    would fit VALUE as a pattern.
     """
 
     ABOUT_FIELD_NUMBER: _builtins.int
