@@ -15,8 +15,7 @@ from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
 from holdfast_cli.access.calls import ask, change, print_rows, time_text
 from holdfast_cli.access.device_options import device_options, names_of
 from holdfast_cli.access.revoking import key_of, revocation_name, revoke_device
-from holdfast_cli.certs import authority
-from holdfast_cli.certs.devices import Subject, subject_of
+from holdfast_cli.certs import authority, subjects
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
 from holdfast_cli.output import count_text, print_json, print_json_line, print_table
 from holdfast_cli.safe_files import locked
@@ -182,17 +181,18 @@ def client(
     of a device get a name that suits every file system. With --devices it prints a line of JSON for each, and
     keeps the files that exist.
     """
-    subjects = [subject_of(name, each, for_broker=mqtt) for each in names_of(name, device, devices)]
+    named = [subjects.subject_of(name, each, for_broker=mqtt) for each in names_of(name, device, devices)]
     if devices is not None:
-        _issue_many(options, folder, subjects, days, replace)
+        _issue_many(options, folder, named, days, replace)
     elif device is not None:
-        _print(options, [_issue_for_device(folder, subjects[0], days, replace)])
+        _print(options, [_issue_for_device(folder, named[0], days, replace)])
     elif mqtt:
         raise click.UsageError("--mqtt is for devices: add --device NAME or --devices FILE")
     elif USER_PATTERN.fullmatch(name):
         raise click.UsageError(f"{name} stands for many: add --device NAME or --devices FILE")
     elif not (USER_NAME.fullmatch(name) or "/" in name or name_problem(name)):
-        _print(options, [_issue_for_device(folder, subject_of("", name, for_broker=False), days, replace)])
+        subject = subjects.subject_of("", name, for_broker=False)
+        _print(options, [_issue_for_device(folder, subject, days, replace)])
         if not options.is_json:
             note(
                 f"no user can have the name {name!r}, so the certificate reaches only this device's document"
@@ -201,7 +201,7 @@ def client(
         raise click.UsageError(f"names that start with {NODE_NAME} are for nodes: choose another one")
     else:
         _print(options, [_issue(folder, name, name, (), days, replace)])
-    if not options.is_json and not all(subject.suits_broker for subject in subjects):
+    if not options.is_json and not all(subject.suits_broker for subject in named):
         note("this is for the nodes. For an MQTT broker too, add --mqtt")
 
 
@@ -315,16 +315,18 @@ def _free(folder: Path, stem: str, replace: bool) -> str:
     return stem
 
 
-def _issue_for_device(folder: Path, subject: Subject, days: int, replace: bool) -> Path:
+def _issue_for_device(folder: Path, subject: subjects.Subject, days: int, replace: bool) -> Path:
     with _opened(folder) as signer:
         return signer.issue_for_device(_free(folder, subject.stem, replace), *subject, timedelta(days))
 
 
-def _issue_many(options: Options, folder: Path, subjects: list[Subject], days: int, replace: bool) -> None:
+def _issue_many(
+    options: Options, folder: Path, named: list[subjects.Subject], days: int, replace: bool
+) -> None:
     """The key is written before the certificate, so a second run completes an interrupted one."""
     made = 0
     with _opened(folder) as signer, signer.batch():
-        for subject in subjects:
+        for subject in named:
             file = folder / f"{subject.stem}.crt"
             if is_new := replace or not (file.exists() and file.stat().st_size):
                 signer.issue_for_device(file.stem, *subject, timedelta(days))
@@ -332,7 +334,7 @@ def _issue_many(options: Options, folder: Path, subjects: list[Subject], days: i
             files = {"file": str(file), "key_file": str(file.with_suffix(".key"))}
             print_json_line({"device": subject.device, **files, "created": is_new})
     if not options.is_json:
-        note(f"made {count_text(made, 'certificate')}, and kept {len(subjects) - made}")
+        note(f"made {count_text(made, 'certificate')}, and kept {len(named) - made}")
 
 
 def _print(options: Options, files: Iterable[Path]) -> None:

@@ -96,7 +96,7 @@ def test_a_fleet_gets_its_certificates_with_one_command():
     )
 
 
-def test_the_common_name_for_a_broker_is_the_name_in_topics():
+def test_a_broker_reads_the_name_as_it_is_in_topics():
     """Also after a renewal, and if the device has a certificate for the nodes alone."""
     Path("names").write_bytes("\n".join(NAMES).encode())
     assert "add --mqtt" in certs("client lamps --devices names").stderr
