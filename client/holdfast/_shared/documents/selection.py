@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.conditions import Condition, Doubt, value_at
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
@@ -56,10 +56,6 @@ def selection_of(
     return message
 
 
-def _delta(record: DeviceRecord) -> patches.Json:
-    return patches.delta(*(patches.loads(each.json or "{}") for each in (record.desired, record.reported)))
-
-
 def reader_of(path: patches.Path) -> Callable[[DeviceRecord], Any]:
     """A function that gives the value at a path; None: there is none.
 
@@ -68,7 +64,7 @@ def reader_of(path: patches.Path) -> Callable[[DeviceRecord], Any]:
     """
     root, names, inner = path[0], path[1:], path[2:]
     if root == "delta":
-        return lambda record: value_at(_delta(record), names)
+        return lambda record: value_at(marks.delta(record), names)
     label, is_plain = patches.dumps(names[0]) + ":", names[0][:1].isalnum()
 
     def read(record: DeviceRecord) -> Any:
@@ -129,6 +125,6 @@ class Selection:
             elif not holds:
                 return False, []
             is_match &= holds
-        if self._differs and not _delta(record):
+        if self._differs and not marks.delta(record):
             return False, []
         return is_match, doubts
