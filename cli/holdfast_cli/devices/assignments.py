@@ -7,10 +7,8 @@ import re
 import sys
 from contextlib import suppress
 from decimal import Decimal
-from functools import reduce
-from operator import getitem
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import click
 from holdfast._shared.documents import patches
@@ -22,6 +20,12 @@ from holdfast_cli.data.json_document import JsonError, read_json
 from holdfast_cli.files.problems import cause_of
 
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+_OPERATIONS = ("add", "remove", "replace", "move", "copy", "test")
+_LIKE_JSON = re.compile(
+    r"""(?i)true|false|null|nan|[+-]?inf(inity)?|0x[0-9a-f]+|[+\u2212.][0-9.]+|-?[0-9]+([,_][0-9]+)+"""
+    r"""|['\u2018\u201c\u201e].*['\u2019\u201c\u201d]|@.+\.json|\S*,|\s+\S+|\S+\s+"""
+)
+"""Text that other languages, a word processor or curl would read as something else."""
 
 
 def path_of(text: str) -> patches.Path:
@@ -62,8 +66,11 @@ def _assigned(words: tuple[str, ...], section: str) -> patches.Json:
                 f"{path!r}: an array is set as a whole. If this is an object, give it as JSON"
             )
         if text == "null" and len(path_of(path)) > 1:  # as a patch, it would put objects above it
-            raise click.UsageError(f"delete {path!r} with `holdfast device unset`, or give the patch as JSON")
-        if re.match(r'=|[^,{\["]*,[\w/.-]+=', text):
+            raise click.UsageError(
+                f"{path!r}: delete an inner field with `holdfast device unset` (in a rollout: --unset),"
+                " or give the patch as JSON"
+            )
+        if re.match(r'=|([^,{\["]*,|[\w.-]*[;& ]) ?[\w/.-]+=', text):
             note(f"warning: all of {text[:60]!r} is the value of {path!r}: give each setting as its own word")
         patches.put(patch, path_of(path), _value(section, path_of(path), text))
     return patch
@@ -74,7 +81,7 @@ def _unwrapped(file: Path, found: patches.Json, section: str) -> patches.Json:
     if found.keys() >= {"device", "desired", "reported", "delta", "revisions"}:
         inner = found[section]
         if found.get("labels") and section == "desired":
-            note(f"the labels in {file} are not copied: set them with --label")
+            note(f"the labels in {file} are not copied: set them with `holdfast device set --label`")
     elif found.keys() == {"patch", "point", "full"}:
         inner = found["patch"]
     else:
@@ -90,6 +97,8 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
         raise click.UsageError(f"{path}: write true, false or null, or '\"{text}\"' for text")
     is_number = _NUMBER.fullmatch(text)
     if not (is_number or text in {"true", "false", "null"} or text.startswith(("{", "[", '"'))):
+        if _LIKE_JSON.fullmatch(text):
+            note(f"warning: {path} gets the text {text[:60]!r}, as it is not JSON such as true, 1.5 or [1,2]")
         return text
     try:
         json.loads(text)
@@ -97,13 +106,8 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
         cause = cause_of(problem) if isinstance(problem, json.JSONDecodeError) else problem
         raise click.UsageError(f"{path}: is not JSON ({cause}); put text in double quotes") from None
     nested = "".join(f"{{{json.dumps(name)}:" for name in names) + text + "}" * len(names)
-    value = reduce(
-        getitem, names, cast("Any", _parsed(nested, section))
-    )  # so that errors have the whole path
-    if is_number and text not in {
-        str(value),
-        f"{Decimal(str(value)):f}",
-    }:  # perhaps a version or a serial number
+    value = patches.at(_parsed(nested, section), names)  # nested, so that errors have the whole path
+    if is_number and text not in {str(value), f"{Decimal(str(value)):f}"}:  # a version or a serial number?
         raise click.UsageError(f"{path}: {text} would become {value}: write that, or '\"{text}\"' for text")
     _warn_of_rounding(text)
     return value
@@ -112,6 +116,9 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
 def labels_of(pairs: tuple[tuple[str, str], ...]) -> dict[str, str]:
     if len(dict(pairs)) < len(set(pairs)) or any(re.search(",[^,]+=", value) for _, value in pairs):
         raise click.UsageError("give each label once, with a --label of its own")
+    for name, value in pairs:
+        if re.search(r"[\s:!<>]$", name) or re.match(r"""null$|.*\*|[\s="'\u2018\u201c]""", value):
+            note(f"warning: the label's name is {name!r}, and its value is the text {value!r}")
     return dict(pairs)
 
 
@@ -128,12 +135,25 @@ def _document(text: str, section: str) -> patches.Json:
     try:
         found = read_json(text)
     except JsonError as problem:
-        raise click.UsageError(str(problem)) from None
-    if isinstance(found, list) and found and isinstance(found[0], dict) and found[0].keys() >= {"op", "path"}:
-        raise click.UsageError('this is a JSON Patch: give PATH=VALUE, or a merge patch such as {"mode": 1}')
+        raise click.UsageError(f"{problem}{_other_format(text)}") from None
+    first = found[0] if isinstance(found, list) and found else found
+    if isinstance(first, dict) and first.get("op") in _OPERATIONS and str(first.get("path")).startswith("/"):
+        advice = 'a JSON Patch: give PATH=VALUE, or a merge patch such as {"mode": 1}'
+        if first is not found:
+            raise click.UsageError(f"this is {advice}")
+        note(f"warning: op and path become fields, but look like {advice}")
     document = _parsed(text, section)
     _warn_of_rounding(text)
     return document
+
+
+def _other_format(text: str) -> str:
+    """Advice for a text that is not one JSON value."""
+    if re.match(r"\s*\{.*\}\s*\n\{", text):
+        return ". Give one object; `holdfast device import` reads one device a line"
+    if re.match(r"\s*[\w\[<]", text):
+        return '. Give a JSON object such as {"mode": "eco"}, not YAML, TOML, XML, CSV or NAME=VALUE'
+    return ""
 
 
 def _warn_of_rounding(text: str) -> None:

@@ -13,7 +13,6 @@ from holdfast.errors import ConditionFailedError, PermissionDeniedError
 
 from holdfast_cli.access.calls import Fields, ask, print_rows, time_text
 from holdfast_cli.commands import (
-    EXIT_REFUSED,
     CommandError,
     Function,
     Options,
@@ -37,9 +36,6 @@ T = TypeVar("T")
 
 LINE_CHARS_MAX = 1000
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
-_NEEDS_UPGRADE = (
-    "--replace-path, --resend and --if-version need a finished upgrade: `holdfast cluster upgrade` tells how"
-)
 
 EXAMPLES = """
 # Once: a namespace that never evicts
@@ -236,13 +232,16 @@ def set_fields(
     if replace and paths:
         raise click.UsageError("give --replace or --replace-path, not both")
     replaced = [assignments.path_of(path) for path in paths]
+    for path in replaced:
+        if patches.at(typed, path) is None:
+            raise click.UsageError(
+                f"--replace-path {habits.quoted(path)}: name an object that this command sets"
+            )
     given["replace"] = ["desired" + patches.pointer(path) for path in replaced] or replace
     given["labels"] = assignments.labels_of(labels) or None
 
     async def work(devices: Devices) -> tuple[Updated, bool]:
         found, is_new = await _before(devices, device, literal=literal)
-        if found and not found.version and (paths or given["resend"] or given["if_version"] is not None):
-            raise CommandError(_NEEDS_UPGRADE, EXIT_REFUSED)  # an older node would ignore them
         before: Fields = found.desired if found else {}
         patch = _meant(typed, words, before, literal=literal)
         done = await devices.update(device, patch, **given)
@@ -261,7 +260,8 @@ def set_fields(
 def _meant(patch: Fields | None, words: tuple[str, ...], before: Fields, *, literal: bool) -> Fields | None:
     if patch is None or literal:
         return patch
-    return habits.checked_patch(patch, before, is_typed=bool(words) and assignments.are_assignments(words))
+    is_typed = bool(words) and assignments.are_assignments(words)
+    return habits.checked_patch(patch, before, is_typed=is_typed, is_argument=bool(words))
 
 
 @click.argument("device")
@@ -284,7 +284,7 @@ def unset(
 
     async def work(devices: Devices, attempts: int = 10) -> Updated:
         found = _existing(await devices.get(device), device, namespace)
-        given: Fields = {name: _deleting(getattr(found, name), each) for name, each in wanted.items() if each}
+        given: Fields = {name: _deleting(found, name, each) for name, each in wanted.items() if each}
         seen = max(getattr(found, name).revision for name in given)
         try:
             return await devices.update(
@@ -298,15 +298,15 @@ def unset(
     _done(options, device, _ask(options, namespace, work, writes=True))
 
 
-def _deleting(values: patches.Json, paths: set[Any]) -> patches.Json:
+def _deleting(device: Device, section: str, paths: set[patches.Path]) -> patches.Json:
     """The patch. It leaves out missing paths, because it would create the objects above them."""
+    values = getattr(device, section)
     present = {path[:depth] for path in patches.fields(values) for depth in range(1, len(path) + 1)}
     patch: patches.Json = {}
     for path in sorted(paths):
         if path not in present:
-            if advice := habits.right_spelling(path, values):
-                raise click.UsageError(f"{habits.quoted(path)} is not set: {advice}")
-            note(f"{patches.where(path)} is not set")
+            habits.check_missing(path, values)
+            note(f"{patches.where((section, *path))} is not set")
         elif not any(path[:depth] in paths for depth in range(len(path))):
             patches.put(patch, path, None)
     return patch
@@ -324,6 +324,8 @@ def sync(
     The report is written as for `set`. The device counts as heard.
     """
     report = assignments.patch_of(words, file, "reported")
+    if replace and report is None:
+        note("--replace does nothing without a report: '{}' deletes all reported fields")
 
     async def work(devices: Devices) -> Changes:
         before, is_new = await _before(devices, device, literal=literal)
@@ -406,8 +408,17 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
         print_json(_ask(options, namespace, lambda devices: devices.get_schema()))
         return
     rules = None if file is None else assignments.of_file(file, "schema")
-    _ask(options, namespace, lambda devices: devices.set_schema(rules), writes=True)
+    habits.warn_of_schema(rules or {})
+
+    async def work(devices: Devices) -> str:
+        with suppress(ValueError):  # a stored schema that is no JSON can be replaced too
+            if remove and await devices.get_schema() is None:
+                return f"{namespace} has no schema: nothing has changed"
+        await devices.set_schema(rules)
+        return f"the schema of {namespace} is {'removed' if remove else 'set'}"
+
+    done = _ask(options, namespace, work, writes=True)
     if options.is_json:
         print_json(rules)
     else:
-        note(f"the schema of {namespace} is {'removed' if remove else 'set'}")
+        note(done)

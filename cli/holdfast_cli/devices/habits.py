@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -28,19 +29,33 @@ SEARCH_S, MEMBERS_MAX, WARNINGS_MAX = 2.0, 3, 3
 _LITERAL = "If you mean this very name, add --literal"
 _SETTING = re.compile(r"[\w/.\[\]-]+=[^=].*|\s*\{\s*\".*", re.DOTALL)
 _WILDCARD = re.compile(r"\.?\*|\?|\[.+\]|\{.+\}")
-_OTHER_SYNTAX = re.compile(r"\.|\[.*\]|^\s|[\s:+]$|^[*-]?$")
+_OTHER_SYNTAX = re.compile(r"[.,]|\[.*\]|^\s|[\s:+|!<>*-]$|^#?$")
+_NO_NAME = re.compile(r"""^(\$[.\[]|--|[\s{"'\u2018\u201c\u2013\u2014])|[\s:]$""")
+"""What is left of JSONPath, of an option, of quotes or of `:=`."""
 _WRAPPERS = (
     ("state", "desired"), ("state", "reported"), ("properties", "desired"), ("properties", "reported"),
-    ("current", "state", "desired"), ("desiredProperties",), ("desired",), ("reported",),
+    ("current", "state", "desired"), ("content", "deviceContent"), ("desiredProperties",), ("desired",),
+    ("reported",),
 )  # fmt: skip
 """Where the sections are in the documents of AWS, Azure, Ditto and Holdfast."""
 _MARKS = (
     {"thingId", "policyId"}, {"thingId", "attributes"}, {"thingId", "features"}, {"deviceId", "etag"},
-    {"deviceId", "tags"}, {"state", "metadata", "version"},
+    {"topic", "path", "headers", "value"},
 )  # fmt: skip
 """Fields that occur together only at the top of such a document."""
 _BOOKKEEPING = ("$metadata", "$version")
-_LABELS = ("labels", "tags", "attributes")
+_PARTS = {
+    **dict.fromkeys(("labels", "tags", "attributes"), "labels are set with `holdfast device set --label`"),
+    **dict.fromkeys(
+        ("desired", "reported", "state", "properties", "features", "modulesContent"),
+        "if it is a part of a whole document, give only its settings",
+    ),
+}
+"""Objects of such documents whose names a setting may have too."""
+_KINDS = {
+    str: "text", bool: "true or false", int: "a number", float: "a number", list: "an array",
+    dict: "an object",
+}  # fmt: skip
 
 
 def quoted(path: patches.Path) -> str:
@@ -52,41 +67,73 @@ def quoted(path: patches.Path) -> str:
 # ---- fields ----
 
 
-def checked_patch(patch: patches.Json, current: patches.Json, *, is_typed: bool) -> patches.Json:
+def checked_patch(
+    patch: patches.Json, current: patches.Json, *, is_typed: bool, is_argument: bool = False
+) -> patches.Json:
     """The patch without the bookkeeping of Azure.
 
-    current: the section as it is. is_typed: the names come from PATH=VALUE, and not from JSON.
+    Args:
+        patch: as it was given.
+        current: the section as it is.
+        is_typed: the names come from PATH=VALUE, and not from JSON.
+        is_argument: it does not come from a file. As JSON, it may then name a field `desired` or `reported`.
     """
     new = {name: value for name, value in patch.items() if name not in current and value is not None}
-    if bookkeeping := [name for name in _BOOKKEEPING if name in new]:
-        note(f"left out: {' and '.join(bookkeeping)}, which Azure adds to a section")
-        patch = {name: value for name, value in patch.items() if name not in bookkeeping}
     if not is_typed:
-        _refuse_document(new)
+        sections = new.keys() & {"desired", "reported"}
+        is_field = is_argument and len(sections) == 1 and "device" not in new
+        _refuse_document({name: new[name] for name in new if not (is_field and name in sections)})
+        if bookkeeping := [name for name in _BOOKKEEPING if name in new]:
+            note(f"left out: {' and '.join(bookkeeping)}, which Azure adds to a section")
+            patch = {name: value for name, value in patch.items() if name not in bookkeeping}
     warnings = [
-        f"{name} becomes a setting; labels are set with --label"
-        for name in _LABELS
-        if isinstance(new.get(name), dict)
+        f"{name} becomes a field; {advice}" for name, advice in _PARTS.items() if type(new.get(name)) is dict
     ]
     for path, value in patches.fields(patch).items():
-        known = _known_levels(current, path)
-        if is_typed and not known:
-            _refuse_section(path)
-        odd = next((name for name in path[known:] if _OTHER_SYNTAX.search(name)), None)
-        if odd is not None and value is not None:
-            if is_typed and (advice := right_spelling(path, current)):
-                raise click.UsageError(f"{quoted(path)} would be a new field: {advice}. {_LITERAL}")
-            warnings.append(f"{odd!r} is the name of one new field; the levels of a PATH are separated by /")
+        if value is not None:
+            if is_typed:
+                _refuse_habit(path, current)
+            warnings += _doubts(path, patch, current)
+        elif is_typed and _known_levels(current, path) < len(path):
+            check_missing(path, current)
     for warning in list(dict.fromkeys(warnings))[:WARNINGS_MAX]:
         note(f"warning: {warning}")
     return patch
 
 
+def _doubts(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:
+    """Why a field of the patch may not be what is meant."""
+    known = _known_levels(current, path)
+    old, given = patches.at(dict(current), path[:known]), patches.at(patch, path[:known])
+    if _KINDS[type(old)] != _KINDS[type(given)]:
+        yield f"{quoted(path[:known])} changes from {_KINDS[type(old)]} to {_KINDS[type(given)]}"
+    elif known < len(path):
+        if advice := _right_spelling(path, current, may_be_new=True):
+            yield f"{quoted(path)} is a new field; to change what the device has: {advice}"
+        elif alike := [name for name in old if name.casefold() == path[known].casefold()]:
+            yield f"{path[known]!r} is a new field beside {alike[0]!r}"
+        elif odd := [name for name in path[known:] if _OTHER_SYNTAX.search(name) or name[0] in "/$"]:
+            yield f"{odd[0]!r} is the name of one new field; a PATH is written as in net/mtu=1400"
+
+
+def warn_of_schema(schema: patches.Json) -> None:
+    """A rule for a field that no device has would silently check nothing."""
+    names = schema.get("properties")
+    for name in names if isinstance(names, dict) else ():
+        if name in ("desired", "reported") or "." in name or "/" in name:
+            note(
+                f"warning: {name!r} is the name of one field: a schema begins inside desired, and"
+                " nests `properties`"
+            )
+            return
+
+
 def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
     """As `checked_patch`, for many devices. No one document can tell what is meant, so it refuses more."""
-    for path in patches.fields(patch) if is_typed else ():
-        _refuse_section(path)
-        if any(map(_OTHER_SYNTAX.search, path)):
+    for path, value in patches.fields(patch).items() if is_typed else ():
+        _refuse_habit(path, {})
+        is_item = value is None and any(name.isdecimal() for name in path[1:])
+        if is_item or any(map(_OTHER_SYNTAX.search, path)):
             raise click.UsageError(
                 f"{quoted(path)}: the levels of a PATH are separated by /, as in net/mtu, and an array is"
                 f" set as a whole. {_LITERAL}"
@@ -94,7 +141,35 @@ def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
     return checked_patch(patch, {}, is_typed=is_typed)
 
 
-def right_spelling(path: patches.Path, current: patches.Json) -> str:
+def check_missing(path: patches.Path, current: patches.Json) -> None:
+    """For a path that is to be deleted, but is not in the section."""
+    advice = _right_spelling(path, current, may_be_new=False)
+    beside = patches.at(dict(current), path[:-1])
+    start = re.split(r"[=,*]", path[-1])[0]
+    if start != path[-1] and isinstance(beside, dict) and any(name.startswith(start) for name in beside):
+        advice = "give each name as its own word, without a value or a pattern"
+    if advice:
+        raise click.UsageError(f"{quoted(path)} is not set: {advice}")
+
+
+def _refuse_habit(path: patches.Path, current: patches.Json) -> None:
+    """For a typed path that is to be set."""
+    known, meant = _known_levels(current, path), _other_reading(path)
+    if not known and (inner := _within_section(meant)) and inner != meant:
+        raise click.UsageError(
+            f"{quoted(path)}: a PATH begins inside the section, so write {quoted(inner)}. `device set`"
+            f" changes desired, and `device sync` reported. {_LITERAL}"
+        )
+    advice = ""
+    if any(map(_OTHER_SYNTAX.search, path[known:])):
+        advice = _right_spelling(path, current, may_be_new=True)
+    if not advice and any(map(_NO_NAME.search, path[known:])):
+        advice = "write PATH=VALUE as in net/mtu=1400, without other signs around the PATH"
+    if advice:
+        raise click.UsageError(f"{quoted(path)} would be a new field: {advice}. {_LITERAL}")
+
+
+def _right_spelling(path: patches.Path, current: patches.Json, *, may_be_new: bool) -> str:
     """How to write a path that is not in the section, if its other reading leads into it."""
     meant = _other_reading(path)
     meant = meant if _known_levels(current, meant) else _within_section(meant)
@@ -102,14 +177,14 @@ def right_spelling(path: patches.Path, current: patches.Json) -> str:
     value = patches.at(dict(current), meant[:known])
     if isinstance(value, list) and (known < len(meant) or "[]" in path[-1]):
         return f"{quoted(meant[:known])} is an array, which is set and deleted as a whole"
-    is_likelier = known == len(meant) or (known > _known_levels(current, path) and isinstance(value, dict))
-    return f"write {quoted(meant)}" if known and is_likelier else ""
+    goes_deeper = may_be_new and known > _known_levels(current, path) and isinstance(value, dict)
+    return f"write {quoted(meant)}" if known and (known == len(meant) or goes_deeper) else ""
 
 
 def _other_reading(path: patches.Path) -> patches.Path:
     """As jq, JSONPath, HTTPie or Azure's command line would split it."""
-    names = (name.strip(" :+'\"") for part in path for name in re.split(r"[.\[\]]", part))
-    return tuple(name for name in names if name not in ("", "$"))
+    names = (name.strip(" +'\"") for part in path for name in re.split(r"[.\[\]:/\\]", part))
+    return tuple(name for name in names if name not in ("", "$", "#"))
 
 
 def _known_levels(values: Any, path: patches.Path) -> int:
@@ -127,15 +202,6 @@ def _within_section(path: patches.Path) -> patches.Path:
     return next((path[len(each) :] for each in _WRAPPERS if path[: len(each)] == each), path)
 
 
-def _refuse_section(path: patches.Path) -> None:
-    meant = _other_reading(path)
-    if (inner := _within_section(meant)) and inner != meant:
-        raise click.UsageError(
-            f"{quoted(path)}: a PATH begins inside the section, so write {quoted(inner)}. `set` changes"
-            f" desired, and `sync` reported. {_LITERAL}"
-        )
-
-
 def _refuse_document(new: patches.Json) -> None:
     present = (each for each in _WRAPPERS if _known_levels(new, each) == len(each))
     wrapper = next((each for each in present if isinstance(patches.at(new, each), dict | None)), None)
@@ -143,7 +209,8 @@ def _refuse_document(new: patches.Json) -> None:
     has_features = any(
         patches.at(each, (name,)) for each in features for name in ("properties", "desiredProperties")
     )
-    if wrapper or has_features or any(new.keys() >= marks for marks in _MARKS):
+    is_shadow = isinstance(new.get("state"), dict) and new.keys() >= {"metadata", "version"}
+    if wrapper or has_features or is_shadow or any(new.keys() >= marks for marks in _MARKS):
         part = f"the content of {quoted(wrapper)}" if wrapper else "the settings"
         raise click.UsageError(
             f"this seems to be a whole document: give only {part}, or use `holdfast device import`. If these"
@@ -176,9 +243,14 @@ async def _meant_device(devices: Devices, name: str) -> str | None:
     """A device that the name would mean as a list or a pattern."""
     with suppress(HoldfastError, TimeoutError):  # the caller may have the right to this name only
         async with asyncio.timeout(SEARCH_S):
-            for member in re.findall(r"[^\s,;]+", name)[:MEMBERS_MAX]:
-                if member != name and await devices.get(member):
-                    return str(member)
+            members = [
+                each
+                for each in re.findall(r"""[^\s,;|"'\u201c\u201d]+""", name)[:MEMBERS_MAX]
+                if each != name
+            ]
+            found = [str(each) for each in members if await devices.get(each)]
+            if found and ("," in name or found == members):  # "hall lamp" may stand beside "hall"
+                return found[0]
             if wildcard := _WILDCARD.search(name):
                 pattern = re.sub(r"\.\*|\{.+\}", "*", name)
                 async for each in devices.list(name[: wildcard.start()]):

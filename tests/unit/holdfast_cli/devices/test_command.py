@@ -83,6 +83,14 @@ def test_a_merged_object_names_what_stays_and_how_to_replace_it(console, value):
         ("set lamp-{1,2} a=1", "such as lamp-1"),
         ("set lamp-0,lamp-1 a=1", "such as lamp-1"),
         ("sync 'lamp-1 '", "such as lamp-1"),
+        ("set '\"lamp-1\"' a=1", "such as lamp-1"),
+        ("set lamp-1 a:=1", "without other signs"),
+        ("set lamp-1 $.a=1", "without other signs"),
+        ("set lamp-1 {a=1, b=2}", "without other signs"),
+        ("set lamp-1 a=1 --replace-path net", "--replace-path net: name an object"),
+        ("unset lamp-1 net/mtu=1400", "without a value"),
+        ("unset lamp-1 leds,wifi", "its own word"),
+        ("unset lamp-1 net/*", "pattern"),
         ("set mode=eco a=1", "name the device first"),
         ("""set lamp-1 '[{"op":"add","path":"/a","value":1}]'""", "JSON Patch"),
     ],
@@ -95,7 +103,52 @@ def test_a_habit_is_refused_with_the_right_spelling(console, line, advice):
     assert device(console, "list -o json").stdout == before
 
 
-@pytest.mark.parametrize("word", ["net.mtu=9", "--unset=leds[0]", "desired/a=1", '{"state":{"desired":{}}}'])
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("net/mtu=80%", "net/mtu changes from a number to text"),
+        ("leds/first=1", "leds changes from an array to an object"),
+        ("a=\u201ceco\u201d", "gets the text"),
+        ("a=TRUE", "gets the text"),
+        ("a=1,5", "gets the text"),
+        ("'a=1 b=2'", "its own word"),
+        ("Leds=1", "beside 'leds'"),
+        ("net:mtu=1", "write net/mtu"),
+        ("""'{"net/mtu": 1}'""", "write net/mtu"),
+        ("""'{"$set": {"a": 1}}'""", "one new field"),
+        ("""'{"op": "add", "path": "/a", "value": 1}'""", "JSON Patch"),
+        ("""'{"state": {"a": 1}, "version": 3}'""", "whole document"),
+        ("--label site!=oslo", "name is 'site!'"),
+    ],
+)
+def test_what_may_be_a_habit_is_set_with_a_warning(console, line, warning):
+    """It may also be meant, so scripts that give it must keep working."""
+    done = device(console, f"set lamp-1 {line}")
+    assert (done.exit_code, warning in done.stderr) == (0, True), done.stderr
+
+
+@pytest.mark.parametrize(
+    "patch",
+    [{"desired": {"a": 1}}, {"deviceId": "d", "tags": ["a"]}, {"state": "on", "metadata": 1, "version": 3}],
+)
+def test_settings_that_only_resemble_a_document_need_no_option(console, patch):
+    """An earlier release took them. So it did a name that begins with another device's."""
+    console.run("device", "set", "lamp-1 spare", json.dumps(patch))
+    console.run("device", "set", "lamp-1 spare", "$version=2")
+    assert desired(console, "lamp-1 spare") == patch | {"$version": 2}
+    assert device(console, "unset lamp-1 net.dns").exit_code == 0
+
+
+def test_schema_says_when_it_has_no_effect(console):
+    """There is none to remove, or it describes a whole document."""
+    assert "nothing has changed" in device(console, "schema --remove").stderr
+    assert "inside desired" in device(console, "schema --file -", '{"properties": {"desired": {}}}').stderr
+    assert "is removed" in device(console, "schema --remove").stderr
+
+
+@pytest.mark.parametrize(
+    "word", ["net.mtu=9", "--unset=leds[0]", "--unset=leds/0", "desired/a=1", '{"state":{"desired":{}}}']
+)
 def test_a_rollout_refuses_every_habit(console, word):
     """It would give a wrong field to a whole fleet."""
     refused = console.run("rollout", "start", "r", word, "--all")
@@ -141,6 +194,8 @@ def test_every_name_of_other_services_can_be_a_device(console, name):
         ('{"a": [1,]}', "comma"),
         ('{"a": True}', "write true"),
         ("", "empty"),
+        ("mode: eco", "not YAML"),
+        ('{"a": 1}\n{"a": 2}', "device import"),
     ],
 )
 def test_a_file_that_is_no_patch_is_refused_with_its_cause(console, text, cause):
