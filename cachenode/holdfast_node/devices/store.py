@@ -53,7 +53,7 @@ class ClusterStore:
         self._context, self._gateway, self._read, self._schemas, self._large, self._scanning = shared
         self._namespace, self._caller = namespace, call.caller.cleared(namespace)
         self._call, self._answered_at = call, call.began
-        self._is_large = False
+        self._is_large, self._rules = False, ""
         self.now_ms, self.home, self.age_ms = 0, home, 0
 
     @property
@@ -78,11 +78,11 @@ class ClusterStore:
 
     async def make_way(self, size_bytes: int) -> None:
         """Call before working on this much JSON. A batch of large calls in a row would cause elections."""
-        if self._is_large or size_bytes > LARGE_BYTES:
+        if self._is_large or size_bytes > LARGE_BYTES or (self._rules and schema.is_slow(self._rules)):
             self._is_large = True
-            await self._take_turn()
+            await self.take_turn()
 
-    async def _take_turn(self) -> None:
+    async def take_turn(self) -> None:
         await self.wait_for(self._large)
         try:
             await asyncio.sleep(LARGE_PAUSE_S)
@@ -122,7 +122,7 @@ class ClusterStore:
         self._scanning.add(self)
         try:
             if len(self._scanning) > 1:  # searches that start together would share one pass of the loop
-                await self._take_turn()
+                await self.take_turn()
             return await self._ask(operation)
         finally:
             self._scanning.remove(self)
@@ -152,8 +152,11 @@ class ClusterStore:
         if now >= until:
             text = (await methods.get_schema(self)).schema
             if text:
-                await schema.prepare(text)
+                await schema.prepare(text, self.take_turn)
             self._schemas[self._namespace] = now + SCHEMA_VALID_S, text
+        if text:
+            self._rules = text
+            await self.make_way(0)
         return text
 
     def place_of(self, key: bytes) -> bytes:

@@ -98,5 +98,8 @@ class FakeDevices:
     async def schema(self) -> str:
         return (await methods.get_schema(self)).schema
 
+    async def take_turn(self) -> None:
+        await asyncio.sleep(0)
+
     def place_of(self, key: bytes) -> bytes:
         return key

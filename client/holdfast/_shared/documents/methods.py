@@ -298,7 +298,7 @@ async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaRespo
 
 async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.DevicesSetSchemaResponse:
     if request.schema:
-        await schema.check_new(request.schema)
+        await schema.check_new(request.schema, store.take_turn)
     kind: Any = {"put": {"value": request.schema.encode()}} if request.schema else {"delete": {}}
     await store.ask(cache.Operation(key=SCHEMA_KEY, **kind))
     return pb.DevicesSetSchemaResponse()

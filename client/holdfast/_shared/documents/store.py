@@ -53,6 +53,9 @@ class Store(Protocol):
     async def schema(self) -> str:
         """The text at SCHEMA_KEY."""
 
+    async def take_turn(self) -> None:
+        """Lets other work run before a long computation."""
+
     def place_of(self, key: bytes) -> bytes:
         """The `Scan.from` that begins with the key."""
 

@@ -1,34 +1,39 @@
 """Checks desired settings against a JSON Schema, with the library jsonschema-rs.
 
 The library runs on a node's event loop, and a thread would not help, because it holds the GIL. So each call
-of it must be short. Nothing is fetched, patterns are compiled one at a time, and `cost.py` bounds the
-rest. Only a new schema is searched for mistakes (`keywords.py`): a stored one must keep working.
+of it must be short. Nothing is fetched, a schema is compiled in steps, and `cost.py` bounds the rest. Only a
+new schema is searched for mistakes (`keywords.py`): a stored one must keep working.
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any, Final, NoReturn
 
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.schema.cost import Survey, too_costly
+from holdfast._shared.documents.schema.cost import STEPS_MAX, Survey, steps_for
 from holdfast._shared.documents.schema.keywords import Location, check_keywords, draft_of
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import HoldfastError
 
-PATTERN_CHARACTERS_MAX: Final = 4096
-PATTERN_SIZES: Final = (16 << 10, 128 << 10, 1 << 20, 10 << 20)
-"""A compiled pattern counts as the first of these that it fits into. The last takes about 0.1 s."""
-PATTERNS_BYTES_MAX: Final = 32 << 20
-NAME_PATTERNS_BYTES_MAX: Final = 12 << 20
+Pause = Callable[[], Awaitable[None]]
+"""Lets the caller's other work run."""
+
+MIB: Final = 1 << 20
+PATTERN_SIZES: Final = (4 << 10, 16 << 10, 128 << 10, MIB, 3 * MIB, 10 * MIB)
+"""A compiled pattern counts as the first of these that it fits into. Each MiB takes about 10 ms."""
+NEW_PATTERNS_BYTES_MAX, STORED_PATTERNS_BYTES_MAX = 64 * MIB, 256 * MIB
+"""They bound the memory. Earlier releases had no limit."""
+NAME_PATTERNS_BYTES_MAX: Final = 24 * MIB
 """Of patternProperties, which the library compiles all at once."""
-FOLDED_CLASSES_MAX, FOLDED_CLASS_BYTES = 8, 1 << 20
-"""A wide class in a pattern that ignores case takes as long to compile as a pattern of this size."""
+SLOW_STEPS: Final = 100_000
+"""About 1 ms."""
 _WIDE_CLASS: Final = re.compile(r"\\[pPSWDuUx]|-[^\x00-\x7f]|\[\^")
 _SHORTEN: Final = r"instead of a count such as \p{L}{1,200}, write \p{L}+ and maxLength"
+_REPLACE: Final = ". This is the stored schema: replace it with `holdfast device schema --file`"
 
 
 def _library() -> Any:
@@ -43,19 +48,46 @@ def _refuse(uri: str) -> NoReturn:
     raise ValueError(f"{uri} is not fetched: put it under $defs")
 
 
-class _Patterns(dict[str, Any]):
-    """A validator for each pattern of a schema, compiled at its first use. Raises ValueError."""
-
-    def __missing__(self, pattern: str) -> Any:
-        return self.compile(pattern, PATTERN_SIZES[-1])
-
-    def compile(self, pattern: str, bytes_max: int) -> Any:
-        options = _library().RegexOptions(size_limit=bytes_max)
-        self[pattern] = _library().validator_for({"pattern": pattern}, pattern_options=options)
-        return self[pattern]
+def _matcher(pattern: str, bytes_max: int) -> Any:
+    """Raises ValueError, the same for wrong syntax as for a pattern that is too large."""
+    options = _library().RegexOptions(size_limit=bytes_max)
+    return _library().validator_for({"pattern": pattern}, pattern_options=options)
 
 
-def _pattern_keyword(patterns: _Patterns) -> type:
+def _reading_weight(pattern: str) -> int:
+    """The library reads a pattern before its limit applies. That takes as long as compiling so many bytes."""
+    folded = len(_WIDE_CLASS.findall(pattern)) if re.search(r"\(\?[a-zA-Z]*i", pattern) else 0
+    looked_up, plain = len(re.findall(r"\\[pPc]", pattern)), len(re.findall(r"\\[dDsSwW]|\.", pattern))
+    return folded * MIB + (looked_up << 14) + (plain << 10) + (len(pattern) << 6)
+
+
+def _measured(pattern: str, where: str) -> Generator[None, None, tuple[Any, int]]:
+    """The compiled pattern and its size, which the library does not tell, but takes a limit for.
+
+    It yields before each long attempt. Raises INVALID.
+    """
+    if (reading := _reading_weight(pattern)) > PATTERN_SIZES[-1]:
+        raise invalid(
+            where,
+            "would take too long to compile: use counts instead of repeating a class, and write both cases"
+            " instead of (?i)",
+        )
+    for size in PATTERN_SIZES:
+        if (weight := size + reading) >= MIB:
+            yield
+        with suppress(ValueError):
+            return _matcher(pattern, size), weight
+    if re.search(r"\(\?<?[=!]|\\[1-9k]", pattern):
+        raise invalid(where, "lookaround and backreferences are not supported: use `not` or allOf")
+    yield
+    try:
+        _matcher(f"(?:{pattern}){{0}}", PATTERN_SIZES[0])
+    except ValueError:
+        raise invalid(where, f"{pattern[:80]!r} is no regular expression: check its syntax") from None
+    raise invalid(where, f"is larger than {PATTERN_SIZES[-1] // MIB} MiB when compiled: {_SHORTEN}")
+
+
+def _pattern_keyword(matchers: dict[str, Any]) -> type:
     """Replaces the library's `pattern`, which would compile all patterns of a schema in one call."""
 
     class Pattern:
@@ -63,117 +95,129 @@ def _pattern_keyword(patterns: _Patterns) -> type:
             self._pattern = pattern
 
         def validate(self, value: object) -> None:
-            if isinstance(value, str) and not patterns[self._pattern].is_valid(value):
+            if isinstance(value, str) and not matchers[self._pattern].is_valid(value):
                 raise ValueError(f'{patches.dumps(value[:200])} does not match "{self._pattern}"')
 
     return Pattern
 
 
 class _Rules:
-    """A schema, and what has been compiled of it. Raises INVALID."""
+    """A schema, which `advance` compiles step by step.
 
-    def __init__(self, text: str) -> None:
-        self.schema = patches.parsed(patches.within_size(text, "schema"), "schema")
-        self.survey = Survey(self.schema)
-        self.patterns = _Patterns()
-        self.validator: Any = None
+    Attributes:
+        is_ready: it has a validator or a fault.
+        fault: why it cannot be used. It is kept, because finding it again would take as long.
+        steps: what its latest check has cost, in the unit of `cost.py`.
+    """
 
-    def value_patterns(self) -> dict[str, Location]:
-        parts = self.survey.parts.values()
-        return {
-            part["pattern"]: (*at, "pattern") for at, part in parts if isinstance(part.get("pattern"), str)
-        }
+    def __init__(self, text: str, *, is_new: bool = False) -> None:
+        self.is_ready, self.steps = False, 0
+        self.fault: HoldfastError | None = None
+        self._measures: dict[str, tuple[Any, int]] = {}
+        self._work = self._compile(text, is_new)
 
-    def compile(self, *, is_new: bool = False) -> Any:
+    def advance(self) -> None:
         try:
-            self.validator = self.validator or _library().validator_for(
-                self.schema,
+            next(self._work)
+        except StopIteration:
+            self.is_ready = True
+        except HoldfastError as problem:
+            self.is_ready, self.fault = True, problem
+            self._measures.clear()
+
+    async def finish(self, pause: Pause) -> None:
+        """Several calls may do this at once, and one that ends early leaves its work to the next."""
+        while not self.is_ready:
+            await pause()
+            self.advance()
+
+    def _compile(self, text: str, is_new: bool) -> Iterator[None]:
+        schema = patches.parsed(patches.within_size(text, "schema"), "schema")
+        self.survey = Survey(schema)
+        yield
+        if is_new:
+            draft = draft_of(schema)
+            for location, part in self.survey.parts.values():
+                check_keywords(part, location, draft)
+        of_values = {
+            part["pattern"]: (*location, "pattern")
+            for location, part in self.survey.parts.values()
+            if isinstance(part.get("pattern"), str)
+        }
+        yield from self._compile_patterns(self.survey.name_patterns, NAME_PATTERNS_BYTES_MAX)
+        yield from self._compile_patterns(
+            [(location, pattern) for pattern, location in of_values.items()],
+            NEW_PATTERNS_BYTES_MAX if is_new else STORED_PATTERNS_BYTES_MAX,
+        )
+        matchers = {pattern: self._measures[pattern][0] for pattern in of_values}
+        self._measures.clear()
+        yield
+        try:
+            self.validator = _library().validator_for(
+                schema,
                 retriever=_refuse,
                 pattern_options=_library().RegexOptions(),
-                keywords={"pattern": _pattern_keyword(self.patterns)},
+                keywords={"pattern": _pattern_keyword(matchers)},
                 validate_formats=True,
                 ignore_unknown_formats=not is_new,
             )
         except ValueError as problem:
-            raise _explained("schema", self.schema, problem) from None
-        return self.validator
+            raise _explained("schema", schema, problem) from None
+
+    def _compile_patterns(self, patterns: list[tuple[Location, str]], bytes_max: int) -> Iterator[None]:
+        total = 0
+        for location, pattern in patterns:
+            if pattern not in self._measures:
+                self._measures[pattern] = yield from _measured(pattern, patches.where(location))
+            before, total = total, total + self._measures[pattern][1]
+            if total > bytes_max:
+                message = f"with this one, the compiled patterns pass {bytes_max // MIB} MiB: {_SHORTEN}"
+                raise invalid(patches.where(location), message)
+            if total // MIB > before // MIB:
+                yield
 
 
 _stored: Final = lru_cache(maxsize=64)(_Rules)
-_let_others_run: Final = partial(asyncio.sleep, 0)
 
 
-async def check_new(text: str) -> None:
+async def check_new(text: str, pause: Pause) -> None:
     """Raises INVALID unless a schema may be set."""
-    rules = _Rules(text)
-    await _let_others_run()
-    draft = draft_of(rules.schema)
-    for location, part in rules.survey.parts.values():
-        check_keywords(part, location, draft)
-    of_values = [(location, pattern) for pattern, location in rules.value_patterns().items()]
-    for patterns, bytes_max in (
-        (of_values, PATTERNS_BYTES_MAX),
-        (rules.survey.name_patterns, NAME_PATTERNS_BYTES_MAX),
-    ):
-        total = 0
-        for location, pattern in patterns:
-            if (total := total + await _size_of(pattern, patches.where(location))) > bytes_max:
-                message = f"with this one, the compiled patterns pass {bytes_max >> 20} MiB: {_SHORTEN}"
-                raise invalid(patches.where(location), message)
-    await _let_others_run()
-    rules.compile(is_new=True)
+    await (rules := _Rules(text, is_new=True)).finish(pause)
+    if rules.fault:
+        raise rules.fault
 
 
-async def _size_of(pattern: str, where: str) -> int:
-    """Of a compiled pattern. The library does not tell it, but takes a limit. Raises INVALID."""
-    if len(pattern) > PATTERN_CHARACTERS_MAX:
-        raise invalid(where, f"has {len(pattern)} characters, at most {PATTERN_CHARACTERS_MAX} are allowed")
-    folded = len(_WIDE_CLASS.findall(pattern)) if re.search(r"\(\?[a-zA-Z]*i", pattern) else 0
-    if folded > FOLDED_CLASSES_MAX:
-        raise invalid(where, f"ignores case in more than {FOLDED_CLASSES_MAX} wide classes: write both cases")
-    for size in PATTERN_SIZES:
-        await _let_others_run()
-        with suppress(ValueError):
-            _Patterns().compile(pattern, size)
-            return size + folded * FOLDED_CLASS_BYTES
-    if re.search(r"\(\?<?[=!]|\\[1-9k]", pattern):
-        raise invalid(where, "lookaround and backreferences are not supported: use `not` or allOf")
-    await _let_others_run()
-    try:  # it gives the same error for a pattern that is too large
-        _Patterns().compile(f"(?:{pattern}){{0}}", PATTERN_SIZES[0])
-    except ValueError:
-        raise invalid(where, f"{pattern[:80]!r} is no regular expression: check its syntax") from None
-    raise invalid(where, f"is larger than {PATTERN_SIZES[-1] >> 20} MiB when compiled: {_SHORTEN}")
+async def prepare(text: str, pause: Pause) -> None:
+    """Compiles a stored schema, so that `check` need not. Leaves its faults to `check`."""
+    await _stored(text).finish(pause)
 
 
-async def prepare(text: str) -> None:
-    """Compiles a stored schema in short steps, so that `check` need not. Leaves its faults to `check`."""
-    with suppress(HoldfastError):
-        if (rules := _stored(text)).validator is None:
-            for pattern in rules.value_patterns():
-                await _let_others_run()
-                with suppress(ValueError):
-                    rules.patterns[pattern]
-            await _let_others_run()
-            rules.compile()
+def is_slow(text: str) -> bool:
+    """Whether the latest check took so long that other work should run before the next."""
+    return _stored(text).steps > SLOW_STEPS
 
 
 def check(text: str, desired: patches.Json) -> None:
     """Raises INVALID with the path of a bad setting."""
     rules = _stored(text)
-    if path := too_costly(rules.survey.root, desired):
+    while not rules.is_ready:
+        rules.advance()
+    if fault := rules.fault:
+        raise invalid(fault.field, fault.message.removeprefix(f"{fault.field}: ") + _REPLACE)
+    rules.steps, path = steps_for(rules.survey.root, desired)
+    if rules.steps > STEPS_MAX:
         raise invalid(
             patches.where(path),
             "would take too long to check: make it smaller, or give the schema fewer choices and simpler"
             " patterns for it",
         )
-    validator = rules.compile()
-    if validator.is_valid(desired):
+    if rules.validator.is_valid(desired):
         return
-    if too_costly(rules.survey.root, desired, explaining=True):
+    rules.steps, _ = steps_for(rules.survey.root, desired, explaining=True)
+    if rules.steps > STEPS_MAX:
         raise invalid("desired", "does not satisfy the schema, and has too many values to tell where")
     try:
-        validator.validate(desired)
+        rules.validator.validate(desired)
     except ValueError as problem:
         raise _explained("desired", desired, problem, ", by the schema of the namespace") from None
 
@@ -199,6 +243,8 @@ def _explained(section: str, value: Any, problem: Any, suffix: str = "") -> Exce
     alike = [first, *(each for each in others[:2] if each.instance_path == first.instance_path)]
     messages = dict.fromkeys(getattr(each, "message", str(each)) for each in alike)
     text = patches.printable(", or ".join(messages)).partition(". Adjust configuration")[0]
+    if text.startswith("Unknown format"):
+        text += " for this draft: write one such as date-time, email, hostname, ipv4 or uri, or a pattern"
     return invalid(
         patches.where(path), (f"{text[:60]}...{text[-100:]}" if len(text) > 170 else text) + suffix
     )

@@ -1,7 +1,7 @@
 """Bounds the work of a JSON Schema before the library does it, because the library cannot be interrupted.
 
 `Survey` expands the references, and adds up what the keywords cost at each place of the settings.
-`too_costly` totals that for one document. A step is about 10 ns, if everything takes its worst case.
+`steps_for` totals that for one document. A step is about 10 ns, if everything takes its worst case.
 """
 
 from __future__ import annotations
@@ -20,9 +20,11 @@ from holdfast._shared.protocol.argument_types import invalid
 
 EXPANDED_VALUES_MAX: Final = 40_000
 EXPANDED_LEVELS_MAX: Final = 128
+HUGE_NUMBERS_MAX: Final = 400
+"""The library searches lists of the schema for duplicates, and the hashes of such numbers collide."""
 STEPS_MAX: Final = 20_000_000
 _VISIT_STEPS, _ERROR_STEPS = 100, 500
-"""Of `too_costly` itself for a value; of an error that the library makes for one choice of an anyOf."""
+"""Of `steps_for` itself for a value; of an error that the library makes for one choice of an anyOf."""
 _STEPS: Final = {"pattern": 300, "multipleOf": 200, "format": 100}
 """For each value. Other keywords take 3."""
 _CHARACTER_STEPS: Final = {"format": 20, "contentMediaType": 5, "contentEncoding": 1}
@@ -39,6 +41,8 @@ _COMPARING: Final = (
     "exclusiveMaximum",
 )
 _NUMBER: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|([0-9][0-9.e+-]*)')
+_ONCE: Final = ("properties", "additionalProperties", "items", "prefixItems", *DEFINITIONS)
+"""An `unevaluated` keyword asks only which members these cover, and does not apply their schemas again."""
 _MEMBERS, _NAMES = 0, 1
 """Stand for all values and for all names in an object or array."""
 
@@ -101,6 +105,8 @@ class Survey:
         self.name_patterns: list[tuple[Location, str]] = []
         self._schema, self._values = schema, 0
         self._costs: dict[int, Place] = {}
+        if _number_steps(patches.dumps(schema)).count(_HUGE_STEPS) > HUGE_NUMBERS_MAX:
+            raise invalid("schema", f"has more than {HUGE_NUMBERS_MAX} numbers beyond 1e18 or below 1e-18")
         self._visit(schema, ("schema",), _Use(self.root))
 
     def _visit(self, part: Any, location: Location, use: _Use) -> None:
@@ -133,12 +139,13 @@ class Survey:
 
     def _descend(self, part: Json, location: Location, use: _Use) -> None:
         is_repeated = use.is_repeated or "unevaluatedProperties" in part or "unevaluatedItems" in part
-        level, times = use.level + 1, use.times * (1 + is_repeated)
+        level, repeated = use.level + 1, use.times * (1 + is_repeated)
         if isinstance(part.get("$ref"), str):
             target, at = _target(self._schema, part["$ref"], location)
-            self._visit(target, at, _Use(use.place, level, times, use.is_choice, is_repeated))
+            self._visit(target, at, _Use(use.place, level, repeated, use.is_choice, is_repeated))
         for word, value in part.items():
             is_choice = use.is_choice or word in ("anyOf", "oneOf")
+            times = use.times if word in _ONCE else repeated
             if word == "properties":
                 use.place.inner[_MEMBERS].each += 3 * times
             for step, inner in subschemas(word, value):
@@ -260,8 +267,8 @@ def _visits(place: Place, value: Any, path: Location) -> Iterator[tuple[Place, A
                 yield from _visits(place.inner[_MEMBERS], member, (*path, name) if is_named else path)
 
 
-def too_costly(root: Place, settings: Json, *, explaining: bool = False) -> Location | None:
-    """The path at which a check of these settings would pass `STEPS_MAX`, if there is one."""
+def steps_for(root: Place, settings: Json, *, explaining: bool = False) -> tuple[int, Location]:
+    """What a check of these settings may cost. If that passes `STEPS_MAX`, also the path where it does."""
     steps = 0
     for place, value, path in _visits(root, settings, ("desired",)):
         steps += _VISIT_STEPS + place.each
@@ -275,5 +282,5 @@ def too_costly(root: Place, settings: Json, *, explaining: bool = False) -> Loca
         if explaining and place.choices:  # each error has a copy of the value
             steps += place.choices * (_ERROR_STEPS + 10 * len(patches.dumps(value)))
         if steps > STEPS_MAX:
-            return path
-    return None
+            return steps, path
+    return steps, ()

@@ -66,7 +66,10 @@ _ELSEWHERE: Final = {
     "contentSchema": _UNCHECKED,
 }
 
-_DRAFT: Final = re.compile(r"https?://json-schema\.org/(?:(draft-0[467])|draft/(2019-09|2020-12))/schema#?")
+_DRAFT: Final = re.compile(
+    r"(?:https?://json-schema\.org/(?:(draft-0[467])/|draft/(2019-09|2020-12)/)?schema#?)?"
+)
+"""Without a draft it means the latest, and generators such as GenSON write it so."""
 _LATEST: Final = "2020-12"
 _AFTER_7: Final = _words(
     "prefixItems unevaluatedItems unevaluatedProperties dependentRequired dependentSchemas"
@@ -93,10 +96,8 @@ def subschemas(word: str, value: Any) -> Iterator[tuple[Location, Any]]:
 
 def draft_of(schema: Json) -> str:
     """The draft that a whole schema names. Raises INVALID."""
-    if "$schema" not in schema:
-        return _LATEST
-    if found := _DRAFT.fullmatch(str(schema["$schema"])):
-        return found[1] or found[2]
+    if found := _DRAFT.fullmatch(str(schema.get("$schema", ""))):
+        return found[1] or found[2] or _LATEST
     raise invalid(
         "schema/$schema",
         f"{str(schema['$schema'])[:80]!r} is not draft 4, 6, 7, 2019-09 or 2020-12: leave it out, or write"
@@ -108,7 +109,10 @@ def check_keywords(part: Json, location: Location, draft: str) -> None:
     """Checks the keywords of one part of a schema, but not its subschemas. Raises INVALID."""
     for word in sorted(part, key=lambda each: each != "type"):  # the others are compared with the type
         if not word.startswith("x-") and (
-            mistake := _unknown(word, draft) or _misspelled(word, part, draft) or _idle(word, part, draft)
+            mistake := _unknown(word, draft)
+            or _misspelled(word, part, draft)
+            or _no_schema(word, part[word])
+            or _idle(word, part, draft)
         ):
             raise invalid(patches.where((*location, word)), mistake)
 
@@ -141,6 +145,14 @@ def _misspelled(word: str, part: Json, draft: str) -> str:
         return f"is one schema in {draft}: a list of them is called prefixItems"
     if word == "$schema" and draft_of(part) != draft:
         return f"differs from the draft of the whole schema, {draft}: leave it out"
+    return ""
+
+
+def _no_schema(word: str, value: Any) -> str:
+    for step, inner in subschemas(word, value):
+        if not isinstance(inner, dict | bool) and not (word == "dependencies" and isinstance(inner, list)):
+            found = "".join(f"{name!r} " for name in step) + f"is {patches.dumps(inner)[:40]}"
+            return f'{found}, but must be a schema such as {{"type": "string"}}, or true or false'
     return ""
 
 

@@ -11,10 +11,15 @@ from holdfast._shared.documents import schema
 
 DRAFT_4 = {"$schema": "http://json-schema.org/draft-04/schema#"}
 DRAFT_7 = {"$schema": "http://json-schema.org/draft-07/schema#"}
+HEAVY_NAMES = {"patternProperties": {rf"\p{{L}}{{{n}}}": {} for n in range(30, 60)}}
+
+
+async def pause():
+    await asyncio.sleep(0)
 
 
 def accepted(rules):
-    asyncio.run(schema.check_new(text := json.dumps(rules, separators=(",", ":"))))
+    asyncio.run(schema.check_new(text := json.dumps(rules, separators=(",", ":")), pause))
     return text
 
 
@@ -49,9 +54,13 @@ def names(count):
         (of_a({"pattern": "(?=a)"}), "lookaround"),
         (of_a({"pattern": "[a"}), "syntax"),
         (of_a({"pattern": r"^\p{L}[\p{L} ]{0,999}$"}), "larger than 10 MiB"),
-        (of_a({"pattern": "(?i)" + r"\p{Any}" * 40}), "ignores case"),
-        (names(25), "pass 32 MiB"),
-        ({"patternProperties": {rf"\p{{L}}{{{n}}}": {} for n in (30, 31)}}, "pass 12 MiB"),
+        (of_a({"pattern": "(?i)" + r"\p{Any}" * 40}), "write both cases"),
+        (of_a({"pattern": "." * 20_000}), "too long to compile"),
+        (names(25), "pass 64 MiB"),
+        (HEAVY_NAMES, "pass 24 MiB"),
+        ({"required": [2**80 + n for n in range(500)]}, "numbers beyond 1e18"),
+        (of_a("string"), """properties: 'a' is "string", but must be a schema"""),
+        (of_a({"format": "ip"}), "ipv4"),
         (reduce(lambda x, _: {"allOf": [x], "unevaluatedProperties": False}, range(15), {}), "unevaluated"),
     ],
 )
@@ -67,6 +76,19 @@ def test_a_refusal_names_its_cause(rules, cause):
         (DRAFT_4 | {"id": "urn:a"} | of_a({"maximum": 1, "exclusiveMaximum": True}), 0, 1, "maximum of 1"),
         (DRAFT_7 | of_a({"contentEncoding": "base64"}), "YQ==", "?", "base64"),
         (of_a({"dependencies": {"b": ["c"]}}), {}, {"b": 1}, "required"),
+        (
+            {"$schema": "http://json-schema.org/schema#"} | of_a({"prefixItems": [{"maximum": 1}]}),
+            [1],
+            [2],
+            "maximum",
+        ),
+        (
+            of_a({"pattern": "^(" + "|".join(f"Region/City{n}" for n in range(500)) + ")$"}),
+            "Region/City7",
+            "a",
+            "desired/a",
+        ),
+        ({"allOf": [names(5), of_a({"maximum": 1})]}, 1, 2, "maximum"),
         (of_a({"format": "ipv4"}), "10.0.0.1", "10.0.0", "ipv4"),
         (of_a({"pattern": "^a+$"}), 5, "b", 'desired/a: "b" does not match "^a+$"'),
         (of_a({"not": {"pattern": "^a"}}), "b", "a", "not allowed"),
@@ -118,12 +140,18 @@ def test_large_but_ordinary_settings_are_checked():
     schema.check(accepted({"properties": rules}), settings)
 
 
+def test_closed_objects_may_be_nested():
+    """`unevaluatedProperties` at each level does not multiply the work."""
+    rules = reduce(lambda inner, _: of_a(inner) | {"unevaluatedProperties": False}, range(14), {"maximum": 1})
+    schema.check(accepted(rules), reduce(lambda inner, _: {"a": inner}, range(14), 1))
+
+
 def test_a_stored_schema_is_compiled_between_other_work():
     """An earlier release accepted more patterns than this one."""
     text = json.dumps(names(8))
 
     async def count_passes():
-        preparing, passes = asyncio.ensure_future(schema.prepare(text)), 0
+        preparing, passes = asyncio.ensure_future(schema.prepare(text, pause)), 0
         while not preparing.done():
             passes += 1
             await asyncio.sleep(0)
@@ -132,3 +160,18 @@ def test_a_stored_schema_is_compiled_between_other_work():
     assert asyncio.run(count_passes()) > 8
     with pytest.raises(InvalidError, match="desired/n7"):
         schema.check(text, {"n7": "1"})
+
+
+def test_a_stored_schema_that_cannot_be_compiled_in_short_steps_must_be_replaced():
+    """The library compiles all patternProperties in one call."""
+    with pytest.raises(InvalidError, match=r"pass 24 MiB.*holdfast device schema"):
+        schema.check(json.dumps(HEAVY_NAMES), {"a": 1})
+
+
+def test_a_costly_check_makes_the_next_ones_wait_for_their_turn():
+    """Many small requests would otherwise be checked in one pass of a node's loop."""
+    text, slow = accepted(of_a({"items": {"allOf": [{"minimum": 0}] * 1000}})), []
+    for count in (100, 1):
+        schema.check(text, {"a": [1] * count})
+        slow.append(schema.is_slow(text))
+    assert slow == [True, False]
