@@ -76,7 +76,7 @@ _BY_SCHEDULE = (
         "A step writes a document that a later step has marked.",
         _DESIGN,
         "A write of the step meets a conflict after the undo, and is computed again.",
-        (Edit(_FLEET, "mark.step >= step", "mark.step == step"),),
+        (Edit(_FLEET, "mark.step >= step", "mark.step == step"), Edit(_FLEET, "await step.check()", "pass")),
     ),
     Bug(
         "rollout-abort-leaves-offline",

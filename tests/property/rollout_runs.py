@@ -9,6 +9,7 @@ Every write of a document is observed, so the checks know all values that a devi
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import random
 import sys
@@ -188,11 +189,11 @@ class Trial:
         self.devices = [asyncio.create_task(live(name)) for name in self.names if name not in self.offline]
         self.before = self.world.desired()
 
-    async def _until(self, *states):
+    async def _until(self, *states, name="it"):
         for _ in range(2000):
             with suppress(HoldfastError):
                 self.counts["kills"] += 1
-                if (found := await self.world.work("it", 10 ** self.random.uniform(-2, 1))).state in states:
+                if (found := await self.world.work(name, 10 ** self.random.uniform(-2, 1))).state in states:
                     return found
         raise AssertionError(f"it never gets to {states}")
 
@@ -243,11 +244,53 @@ class Trial:
         assert self.world.ever(level="new") == written, "a late write has changed a device after the undo"
         await self._undo()
 
+    async def meddled(self):
+        """Operators change devices during three rollouts. After their undos, only those changes remain."""
+        self.names = self.names[:12]
+        await self._begin(lambda settings: settings)
+        meddler = asyncio.create_task(self._meddle())
+        group = {"standing": True, "selection": {"labels": {"site": "a"}}}
+        plans = {"one": {}, "two": {}, "group": group}
+        for name in (order := self.random.sample(list(plans), 3)):
+            desired = {"level": name, "wifi": {self.random.choice(["ssid", "psk"]): name}}
+            await self.world.start(name, desired, canary_percent=30, max_failures_percent=100, **plans[name])
+            for _ in range(self.random.randrange(12)):
+                await self.world.work(name, 10 ** self.random.uniform(-2, 1.3))
+            await self.world.change(name, self.random.choice(["abort", "abort", "undo"]))
+            await self.world.work(name, 10 ** self.random.uniform(-2, 1))
+        for name in self.random.sample(order, 3):
+            await self.world.change(name, "undo")
+            await self._until("undone", name=name)
+        meddler.cancel()
+        await asyncio.sleep(100)
+        assert self.world.desired() == self.before, "the undos have not left just the changes by hand"
+
+    async def _meddle(self):
+        """`before` follows its changes."""
+        choice = self.random.choice
+        for number in itertools.count(100):
+            await asyncio.sleep(self.random.uniform(0, 4))
+            name, patch = (
+                choice(self.names),
+                choice([{"level": number}, {"level": None}, {"wifi": {"psk": 1}}]),
+            )
+            await asyncio.shield(self._change_by_hand(name, patch, choice(["set", "label", "label", "anew"])))
+
+    async def _change_by_hand(self, name, patch, how):
+        world = self.world
+        if how == "label":
+            await world.update(name, labels={"site": self.random.choice("aab")})
+            return
+        if how == "anew":
+            await methods.delete(world.keys, devices_pb2.DevicesDeleteRequest(device=name))
+        self.before[name] = patches.merged({} if how == "anew" else self.before[name], patch)
+        await world.update(name, desired=patch)
+
 
 def run(seed):
     """Counts what has happened. Raises AssertionError."""
     counts = Counter()
-    for story in (Trial.bad, Trial.good, Trial.interrupted):
+    for story in (Trial.bad, Trial.good, Trial.interrupted, Trial.meddled):
         try:
             counted_time.run(story(trial := Trial(seed)))
         except AssertionError as problem:

@@ -272,6 +272,61 @@ async def test_a_report_of_the_value_counts_as_a_fetch(world):
 
 @pytest.mark.parametrize("action", ["abort", "undo"])
 @in_world
+async def test_a_device_that_never_reported_the_value_has_a_delta_once_it_is_taken_back(world, action):
+    """Its old report equals desired again. The delta stays until it syncs or reports that field."""
+
+    async def deltas():
+        found = await methods.UNARY["List"](world.keys, devices_pb2.DevicesListRequest(differs=True))
+        return {each.device: each.delta for each in found.documents}
+
+    for name in ("reports", "syncs"):
+        await world.update(name, desired={"net": {"mtu": 1}}, reported={"net": {"mtu": 1}})
+    await world.start("it", {"net": {"mtu": 9}}, **ALL)
+    await world.work("it", 1)
+    assert dict((await ended(world, "it", action)).counts) == {"undone": 2}
+    await world.update("reports", reported={"battery": 80})
+    assert await deltas() == dict.fromkeys(("reports", "syncs"), '{"net":{"mtu":1}}')
+
+    await world.update("reports", reported={"net": {"mtu": 1}})
+    await world.sync("syncs")
+
+    assert await deltas() == {}
+
+
+@in_world
+async def test_a_late_write_spares_a_device_that_was_created_anew_after_the_undo(world):
+    """The new document lacks the mark that the undo has left against that write."""
+    await fleet(world, 1, online=())
+    await world.start("it", {"level": 9})
+    world.delay = lambda: 10
+    await world.work("it", 1)
+    world.delay = lambda: 0
+    await ended(world, "it", "undo")
+
+    await methods.delete(world.keys, devices_pb2.DevicesDeleteRequest(device="d00"))
+    await world.update("d00", desired={"level": 1})
+    await asyncio.sleep(20)
+
+    assert not world.ever(level=9)
+
+
+@in_world
+async def test_an_abort_also_withdraws_a_value_that_the_next_rollout_has_covered(world):
+    """Otherwise the abort of that one would give it to a device that is still offline."""
+    await fleet(world, 1, online=())
+    for name in ("bad", "next"):
+        await world.start(name, {"level": name})
+        await world.work(name, 1)
+        await world.change(name, "abort")
+
+    for name in ("bad", "next"):
+        await world.work(name)
+
+    assert world.desired() == {"d00": {"level": 0}}
+
+
+@pytest.mark.parametrize("action", ["abort", "undo"])
+@in_world
 async def test_taking_back_without_a_worker_says_that_devices_still_get_the_change(world, action):
     """At once, in the answer."""
     await fleet(world, 1, online=())

@@ -26,13 +26,17 @@ CALL_S: Final = 30.0
 BATCH_S: Final = 0.25
 """A step has the devices that the rate allows in this time."""
 REST_S_MIN, REST_S_MAX = 0.25, 2.0
-REST_FACTOR, STANDING_REST_FACTOR = 2, 9
-"""Between two counts, nodes rest at least so many times as long as the last one took."""
+"""Between two counts of a small fleet."""
+REST_FACTOR, IDLE_REST_FACTOR = 2, 9
+"""Between two counts, nodes rest at least so many times as long as the last one took.
+
+A rollout is idle if it is standing, or lacks answers. Either may last for days.
+"""
 
 _HAVE_IT: Final = (
     Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
 )  # fmt: skip
-_WITHDRAW: Final = {Outcome.PENDING: Action.WITHDRAW}
+_WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.OVERRIDDEN), Action.WITHDRAW)
 _UNDO: Final = dict.fromkeys(_HAVE_IT, Action.UNDO)
 _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
@@ -73,7 +77,7 @@ class Rollout:
             await self._spread()
         while is_running and state.ended == "standing" and not state.reason:
             await asyncio.sleep(self._count_at - self._clock())
-            await self._judge(STANDING_REST_FACTOR, _FOLLOW_GROUP)
+            await self._judge(IDLE_REST_FACTOR, _FOLLOW_GROUP)
         if goal is Goal.UNDO:
             await self._end("undone", _UNDO)
         elif goal is Goal.ABORT or state.reason:
@@ -87,7 +91,7 @@ class Rollout:
         state = self._state
         while not state.ended and not state.reason:
             if self._clock() >= self._count_at:
-                await self._judge(REST_FACTOR, {})
+                await self._judge(IDLE_REST_FACTOR if state.problem else REST_FACTOR, {})
             elif state.room and self._clock() >= self._give_at:
                 await self._give()
             else:
@@ -136,8 +140,9 @@ class Rollout:
             times_ms.append(page.now_ms)
             self._report()
         state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
-        rest_s = min(REST_S_MAX, max(REST_S_MIN, min(plan.soak_ms, plan.deadline_ms) / 10_000))
-        self._count_at = self._clock() + max(rest_s, rest_factor * busy_s)
+        spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
+        rest_s = min(spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
+        self._count_at = self._clock() + max(REST_S_MIN, rest_s, rest_factor * busy_s)
         return Tally(counts, times_ms[0], times_ms[-1])
 
     async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+import itertools
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
@@ -25,6 +26,15 @@ SCAN_KEYS, WRITES_AT_ONCE = 100, 64
 PATCH_CHARS: Final = 200
 """The work on a document grows with the patch. For a longer one, scans and groups have fewer documents."""
 INDEX_BYTES: Final = 4
+
+
+class Step(NamedTuple):
+    """check: raises unless the rollout still allows the step. It has passed after `checked_ms`."""
+
+    number: int
+    action: Action
+    check: Callable[[], Awaitable[object]]
+    checked_ms: int
 
 
 def _scaled(count: int, plan: pb.RolloutPlan) -> int:
@@ -136,28 +146,32 @@ class Fleet:
             self._rivals[mark.id] = bool(other and other.is_active and mark_id(other.job["id"]) == mark.id)
         return self._rivals[mark.id]
 
-    async def step(self, step: int, action: Action, devices: list[str]) -> pb.RolloutsStepResponse:
+    async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:
         """A repeat changes nothing, and has the same `given`."""
         response, written = pb.RolloutsStepResponse(), []
         for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
             part = devices[first : first + size]
-            written += await _all(self._write(device, step, action) for device in part)
+            written += await _all(self._write(device, step) for device in part)
         for document in written:
             if document is None:
                 response.given += 1  # an earlier attempt may have written it before it was deleted
             elif verdict := await self.verdict(document):
                 response.counts[verdict.outcome] += 1
                 mark = marks.find(document, self.change.id)
-                response.given += bool(mark and mark.step == step and not mark.withdrawn)
+                response.given += bool(mark and mark.step == step.number and not mark.withdrawn)
         return response
 
-    async def _write(self, device: str, step: int, action: Action) -> Document | None:
+    async def _write(self, device: str, step: Step) -> Document | None:
+        attempts = itertools.count()
+
         async def edit(document: Document) -> bool:
             mark = marks.find(document, self.change.id)
-            if not document.key_revision or (mark is not None and mark.step >= step):
+            if not document.key_revision or (mark is not None and mark.step >= step.number):
                 return False
+            if next(attempts) or document.record.created_ms >= step.checked_ms:
+                await step.check()  # a document that was replaced has lost the mark of a later step
             try:
-                return await self._act(document, mark, step, action)
+                return await self._act(document, mark, step.number, step.action)
             except InvalidError:  # its verdict says why
                 return False
 
@@ -176,8 +190,7 @@ class Fleet:
                 return False
             change.give(document, draft, step)
             return True
-        is_pending = mark is not None and change.judge(document, mark).outcome is Outcome.PENDING
-        if action is Action.WITHDRAW and has_it and not is_pending:
+        if action is Action.WITHDRAW and has_it and mark not in marks.unfetched(document.record):
             return False
         change.take_back(document, step)
         return True

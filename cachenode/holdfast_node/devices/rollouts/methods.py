@@ -18,7 +18,7 @@ from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node.devices.rollouts import plans
 from holdfast_node.devices.rollouts.change import Change
-from holdfast_node.devices.rollouts.fleet import Fleet, documents
+from holdfast_node.devices.rollouts.fleet import Fleet, Step, documents
 from holdfast_node.devices.rollouts.forecast import forecast
 from holdfast_node.devices.rollouts.records import Record, Records, new_record
 
@@ -141,14 +141,19 @@ class Methods:
         return response
 
     async def step(self, request: pb.RolloutsStepRequest) -> pb.RolloutsStepResponse:
+        check, checked_ms = partial(self._with_step, request), self._store.now_ms
+        record = await check()
+        step = Step(request.step, Action(record.saved["action"]), check, checked_ms)
+        return await (await self._fleet(record)).step(step, record.saved["batch"][:BATCH_MAX])
+
+    async def _with_step(self, request: pb.RolloutsStepRequest) -> Record:
+        """The rollout. Raises CONDITION_FAILED unless it has saved this step, and still allows it."""
         record = await self._records.get(request.name)
-        saved = record.saved
-        if (record.job["id"], saved.get("step")) != (request.id, request.step):
+        if (record.job["id"], record.saved.get("step")) != (request.id, request.step):
             raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
-        action, devices = Action(saved["action"]), saved["batch"][:BATCH_MAX]
-        if record.job.get("paused") or (action is Action.GIVE and not record.is_active):
+        if record.job.get("paused") or (record.saved["action"] == Action.GIVE and not record.is_active):
             raise error(Reason.CONDITION_FAILED, f"rollout {request.name} is {record.state}")
-        return await (await self._fleet(record)).step(request.step, action, devices)
+        return record
 
 
 def _check_start(request: pb.RolloutsStartRequest) -> None:
