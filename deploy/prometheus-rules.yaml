@@ -309,6 +309,12 @@ groups:
         annotations:
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than a minute behind"
           action: "Its destination or its worker is slower than the writers: compare their load."
+      - alert: HoldfastRolloutAborted
+        expr: max by (cluster, namespace, name) (holdfast_rollout_aborted) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Rollout {{ $labels.name }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has aborted, and some devices keep its values"
+          action: "holdfast rollout status says why. Then holdfast rollout undo, or holdfast rollout abort to keep the values."
       - alert: HoldfastMirrorBehind
         expr: max by (cluster, namespace) (holdfast_mirror_age_seconds) > 60
         for: 5m

@@ -36,7 +36,7 @@ from holdfast_node.monitoring.backup_times import BackupTimes
 from holdfast_node.monitoring.differences import Differences
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.monitoring.other_cluster import OtherCluster
-from holdfast_node.monitoring.unheld_jobs import unheld_jobs
+from holdfast_node.monitoring.unheld_jobs import aborted_rollouts, unheld_jobs
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node_messages import NodeMetadata
@@ -340,6 +340,7 @@ class NodeStats:
                     queues[each.consumer] = each.plus(queues.get(each.consumer, QueueFigures(0)))
         for state in led.get(JOBS_NAMESPACE, ()):
             yield from (("job_unheld", labels, 1) for labels in unheld_jobs(state._space.buckets))
+            yield from (("rollout_aborted", labels, 1) for labels in aborted_rollouts(state._space.buckets))
         for name, space in sorted(self._core.namespaces.items()):
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
             yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])

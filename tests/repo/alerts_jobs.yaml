@@ -28,6 +28,16 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastJobUnheld", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="a"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastJobStopped", alertstate="firing", severity="critical", cluster="blue", namespace="shop", name="b"}', value: 1}
+  - name: a rollout aborts by itself, and an operator undoes it
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_rollout_aborted{cluster="blue", instance="n1", namespace="fleet", name="dim"}', values: "_ 1 1 stale"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 1m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastRolloutAborted", alertstate="firing", severity="critical", cluster="blue", namespace="fleet", name="dim"}', value: 1}
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 3m, exp_samples: []}
   - name: a job that fails on each worker in turn
     interval: 30s
     input_series:

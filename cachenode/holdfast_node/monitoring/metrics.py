@@ -257,6 +257,12 @@ METRICS: tuple[Described, ...] = (
         ("namespace", "name", "phase"),
         "1 for each job that no worker holds, by phase: waiting, stopped, paused. One node reports them.",
     ),
+    Described(
+        "holdfast_rollout_aborted",
+        "gauge",
+        ("namespace", "name"),
+        "1 for each rollout that has aborted by itself, until `rollout undo` or `abort`. One node reports.",
+    ),
     Described("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
     Described(
         "holdfast_memory_limit_bytes",
@@ -340,7 +346,7 @@ _LABELLED = (
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
     "queue_uncopied_keys",
-    *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld"),
+    *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),
 )
 
 
