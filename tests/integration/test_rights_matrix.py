@@ -14,7 +14,15 @@ import grpc
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 from holdfast import Reason
-from holdfast.v1 import access_pb2, backup_pb2, changes_pb2, mirrors_pb2, placement_pb2, recovery_pb2
+from holdfast.v1 import (
+    access_pb2,
+    backup_pb2,
+    changes_pb2,
+    mirrors_pb2,
+    placement_pb2,
+    recovery_pb2,
+    rollouts_pb2,
+)
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
@@ -265,6 +273,7 @@ FURTHER = {
     "owner": {"SetNamespace", "DeleteNamespace", "GetNamespaceFigures", "GetReadSample"},
 }
 OF_MIRRORS = {"Follow", "Apply", "Status", "Promote", "SetSuccessor", "Renew"}
+OF_ROLLOUTS = {method.name for method in rollouts_pb2.DESCRIPTOR.services_by_name["Rollouts"].methods}
 
 
 def first_answer(channel, path, data, options):
@@ -278,7 +287,7 @@ def test_all_other_methods_and_pages(cluster, caller):
     """Each method of the protos, so also one that is added later. Health and reflection need any user."""
     services = [
         s
-        for m in (placement_pb2, access_pb2, backup_pb2, recovery_pb2, mirrors_pb2)
+        for m in (placement_pb2, access_pb2, backup_pb2, recovery_pb2, mirrors_pb2, rollouts_pb2)
         for s in m.DESCRIPTOR.services_by_name.values()
     ]
     calls = dict.fromkeys(("/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"), b"")
@@ -288,7 +297,7 @@ def test_all_other_methods_and_pages(cluster, caller):
         request = GetMessageClass(method.input_type)(**named)
         calls[f"/{method.containing_service.full_name}/{method.name}"] = request.SerializeToString()
     allowed = FOR_ALL | FURTHER.get(caller, set()) | {"Check", "Watch", "ServerReflectionInfo"}
-    allowed |= OF_MIRRORS if caller == "owner" else set()
+    allowed |= OF_MIRRORS | OF_ROLLOUTS if caller == "owner" else set()
 
     for channel, options in ways(cluster, caller):
         found = {

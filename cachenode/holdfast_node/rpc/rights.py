@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -104,11 +105,11 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
         yield
         return
     record, result = caller.recorder("admin"), "UNKNOWN"
+    if method == "Rollouts/Start":
+        request = _without_values(request)
     is_small = request.ByteSize() <= REQUEST_BYTES_MAX
     fields = MessageToDict(request, preserving_proto_field_name=True) if is_small else {}
     fields.pop("catalog", None)
-    if method == "Rollouts/Start":  # settings may be secrets
-        fields.get("plan", {}).pop("desired", None)
     try:
         yield
         result = "OK"
@@ -117,3 +118,12 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
         raise
     finally:
         record({"act": method, "request": fields, "result": result})
+
+
+def _without_values(start: Any) -> Any:
+    """A copy of the request. Settings may be secrets, and a long list would leave the record no fields."""
+    copy = deepcopy(start)
+    copy.plan.ClearField("desired")
+    if copy.ByteSize() > REQUEST_BYTES_MAX:
+        copy.plan.ClearField("devices")
+    return copy
