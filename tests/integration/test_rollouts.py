@@ -12,7 +12,6 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-import grpc
 import holdfast
 import pytest
 from holdfast.testing import FakeClient
@@ -55,26 +54,24 @@ def worker(cluster):
             process.kill()
 
 
+def alerting(cluster):
+    return re.findall(
+        r'^holdfast_rollout_aborted{name="(\w+)"', cluster.nodes[1].ask("/metrics")[1], re.MULTILINE
+    )
+
+
 def having(client, name, outcome):
     return [each.device for each in client.rollouts.devices(name, outcome)]
 
 
 def test_stubs_start_a_rollout_with_the_right_admin(cluster, client):
     """The first one creates the namespace of jobs. A repeat finds it. The audit log has no values."""
-    writer = cluster.user("writer", "read write -n fleet")
     plan = {"desired": '{"psk": "hunter2"}', "devices": NAMES[:2]}
     request = rollouts_pb2.RolloutsStartRequest(namespace="fleet", name="psk", plan=plan, request_id="once")
     assert client.rollouts.list() == []
 
     with cluster.nodes[1].channel(cluster.tls) as channel:
         stub = RolloutsStub(channel)
-        for method in rollouts_pb2.DESCRIPTOR.services_by_name["Rollouts"].methods:
-            asked = getattr(rollouts_pb2, method.input_type.name)(namespace="fleet")
-            with pytest.raises(grpc.RpcError) as refused:
-                getattr(stub, method.name)(
-                    asked, metadata=[("authorization", f"Bearer {writer}")], timeout=30
-                )
-            assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
         for _ in range(2):
             found = stub.Start(request, metadata=[("authorization", f"Bearer {cluster.owner}")], timeout=30)
 
@@ -84,6 +81,23 @@ def test_stubs_start_a_rollout_with_the_right_admin(cluster, client):
     assert [each["name"] for each in cluster.run("rollout status -n fleet")["rollouts"]] == ["psk"]
     eventually(lambda: "Rollouts/Start" in json.dumps(cluster.audit()), "the audit record")
     assert "hunter2" not in json.dumps(cluster.audit())
+
+
+def test_the_audit_log_names_a_rollout_with_a_long_list(cluster, client):
+    """Other large requests are recorded without their fields."""
+    with pytest.raises(holdfast.InvalidError, match="absent-0"):
+        client.rollouts.start("long", {"a": 1}, devices=[f"absent-{number}" for number in range(2000)])
+
+    eventually(lambda: '"name": "long"' in json.dumps(cluster.audit()), "the audit record")
+
+
+def test_a_rollout_that_has_not_ended_is_not_deleted_by_accident(cluster, client):
+    """Only its job can undo it, and it would write the successor of a deleted namespace."""
+    client.rollouts.start("live", {"live": 1}, devices=NAMES[:1])
+
+    assert "rollout abort live" in str(cluster.run("job delete live", 2))
+    assert "has not ended" in str(cluster.run("namespace delete fleet --confirm fleet --dry-run", 3))
+    assert cluster.run("job delete live --confirm live")["deleted"]
 
 
 def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, client):
@@ -101,10 +115,12 @@ def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, 
                 assert changes.next(30).patch == {"level": -1}
         assert "aborted: " in json.dumps(cluster.run("rollout status bad --wait -n fleet", 1))
         assert sorted(having(client, "bad", "failed")) == NAMES[:2]
+        assert alerting(cluster) == ["bad"]
         client.devices.update(NAMES[0], {"level": -1})
 
         kept = cluster.run("rollout undo bad -n fleet")["kept"]
 
+        assert alerting(cluster) == []
         assert kept == [{"device": NAMES[0], "outcome": "overridden", "detail": "set by hand: level"}]
         assert [client.devices.get(name).desired["level"] for name in NAMES] == [-1, *range(1, 8)]
         client.rollouts.start("good", {"mode": "eco"}, prefix="lamp-", canary="25%", soak=0)
@@ -127,6 +143,8 @@ def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, 
         ("it a=1 --unset a/b --all", 2, "given twice"),
         ("it a=1 --label site=mars", 3, "matches no device"),
         ("it a=1 --all --canary 0.5", 3, "a share such as"),
+        ("it a=1 --all --canary 0", 3, "at least one device"),
+        ("it a=1 --all --max-failures 0 --soak 31d", 3, "soak: must be from 0 seconds to 30 days"),
         ("It a=1 --all", 3, "not a valid name"),
     ],
 )

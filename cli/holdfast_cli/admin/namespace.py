@@ -350,8 +350,7 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
 
     This cannot be undone.
     """
-    if name == JOBS_NAMESPACE:
-        run(managing.check_none(options))
+    run(managing.check_none(options) if name == JOBS_NAMESPACE else managing.check_no_rollout(options, name))
     if not dry_run:
         options.note_cluster()
         confirm_deletion(name, confirm)

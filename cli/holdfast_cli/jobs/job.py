@@ -92,7 +92,7 @@ def resume(options: Options, name: str, namespace: str | None) -> None:
 
 @click.argument("name")
 @click.option(
-    "--confirm", metavar="NAME", help="Repeat the name to discard changes that it has not delivered."
+    "--confirm", metavar="NAME", help="Repeat the name to discard undelivered changes, or a running rollout."
 )
 @_job_options
 def delete(options: Options, name: str, confirm: str | None, namespace: str | None) -> None:

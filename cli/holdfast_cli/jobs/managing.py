@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import click
 import msgspec
+from holdfast._shared import rollouts
 from holdfast.changes import Backlog
 from holdfast.errors import HoldfastError, Reason
 from holdfast_worker.calls import client_of
@@ -128,6 +129,13 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f"job {job.path} has its queue in another cluster: `{command} {job.namespace}` deletes both."
                 f" To delete only the job, add --confirm {job.name}"
             )
+        if confirm is None and _is_live_rollout(entry):
+            where = f"{job.name} -n {job.namespace}"
+            raise click.UsageError(
+                f"rollout {job.name} has not ended. Without its job, devices still get what it has written,"
+                f" and nothing can stop or undo that. First run `holdfast rollout abort {where}` or `undo`,"
+                f" or add --confirm {job.name}"
+            )
         options.note_cluster()
         discarded = await _drop_consumer(jobs, entry, is_confirmed=confirm is not None)
         if entry.holder and not entry.flaw and (holder := (await _pause(jobs, job, RELEASE_S)).holder):
@@ -151,6 +159,19 @@ async def check_none(options: Options) -> None:
         raise CommandError(
             f"it stores {count_text(len(paths), 'job')}, such as {paths[0]}: {advice}", EXIT_REFUSED
         )
+
+
+async def check_no_rollout(options: Options, namespace: str) -> None:
+    """Raises CommandError if one has not ended. It would go on in a new namespace of the same name."""
+    with suppress(HoldfastError):  # a deletion must also work while the jobs cannot be read
+        async with _open(options) as jobs:
+            for entry in filter(_is_live_rollout, await jobs.entries(namespace)):
+                advice = f"first run `holdfast job delete {entry.job.path} --confirm {entry.job.name}`"
+                raise CommandError(f"its rollout {entry.job.name} has not ended: {advice}", EXIT_REFUSED)
+
+
+def _is_live_rollout(entry: Entry) -> bool:
+    return entry.job.kind == rollouts.KIND and entry.phase != "done"
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any
 
 import click
 from holdfast._shared.documents import patches
 from holdfast._shared.rollouts import Outcome
-from holdfast._shared.text_files import TextFileError, read_text
 
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, noun, run, verb
 from holdfast_cli.devices import assignments, habits
 from holdfast_cli.devices.selecting import selection_options
+from holdfast_cli.files import device_lists
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.rollouts import managing
 
@@ -32,6 +31,10 @@ _EXAMPLES = {
     "start": """
         # 20 devices first, and each must keep the value for 10 minutes
         $ holdfast rollout start mtu net/mtu=1400 --all --canary 20 --soak 10m -n fleet
+
+        # Again, for those that have failed
+        $ holdfast rollout status mtu --devices failed -o json -n fleet > failed.json
+        $ holdfast rollout start mtu-2 net/mtu=1300 --devices-from failed.json -n fleet
 
         # The default of a site, also for devices that come later
         $ holdfast rollout start oslo tz=Europe/Oslo --label site=oslo --standing -n fleet
@@ -71,8 +74,8 @@ _wait = click.option("--wait", is_flag=True, help="Return when it has ended. Exi
 @click.option("--all", "is_for_all", is_flag=True, help="Select all devices of the namespace.")
 @selection_options
 @click.option("--device", "devices", metavar="NAME", multiple=True, help="Only this one. May be repeated.")
-@click.option("--devices-from", type=_FILE, help="Only those in this file, one name a line; -: stdin.")
-@click.option("--canary", metavar="SHARE|COUNT", help="The size of the first stage. Default: 1%.")
+@click.option("--devices-from", type=_FILE, help="Only those in this list, CSV or JSON; -: stdin.")
+@click.option("--canary", metavar="SHARE|COUNT", help="The first stage, such as 2% or 20. Default: 1%.")
 @click.option("--growth", type=float, help="The factor from one stage to the next. Default: 5.")
 @click.option("--rate", type=float, help="Devices written per second. Default: 1000.")
 @click.option("--soak", type=SECONDS, help="How long a device must report the values. Default: 1m.")
@@ -90,7 +93,7 @@ _wait = click.option("--wait", is_flag=True, help="Return when it has ended. Exi
 def start(
     options: Options, name: str, words: tuple[str, ...], file: Path | None, unset: tuple[str, ...],
     is_for_all: bool, selection: dict[str, Any], devices: tuple[str, ...], devices_from: Path | None,
-    canary: str | None, literal: bool, wait: bool, namespace: str, **settings: Any,
+    literal: bool, wait: bool, namespace: str, **settings: Any,
 ) -> None:  # fmt: skip
     """Starts a rollout: first a canary, then growing stages.
 
@@ -99,18 +102,20 @@ def start(
     """
     if "=" in name or name.startswith("{"):
         raise click.UsageError(f"{name!r} looks like a setting: give the rollout a name first")
-    names = [*devices, *_names_in(devices_from)]
+    if str(file) == str(devices_from) == "-":
+        raise click.UsageError("--file and --devices-from cannot both read stdin")
+    names = [*devices, *(device_lists.names_in(devices_from) if devices_from else ())]
     if is_for_all == bool(names or any(selection.values())):
         raise click.UsageError(
             "give either --all, or a selection such as --label, --prefix, --where or --device"
         )
-    size = int(canary) if canary and canary.isascii() and canary.isdecimal() else canary
-    settings |= selection | {"devices": names or None, "canary": size}
     patch = _patch(words, file, unset)
     if not literal:
         patch = habits.checked_for_fleet(patch, is_typed=not file and assignments.are_assignments(words))
-    work = managing.start(options, namespace, name, patch, settings, waits=wait)
-    run(work, writes=not settings["dry_run"], continues=f"see `holdfast rollout status -n {namespace}`")
+    settings["devices"] = names or None
+    follow = f"if it has started, it goes on. See `holdfast rollout status {name} -n {namespace}`"
+    work = managing.start(options, namespace, name, patch, selection, settings, waits=wait)
+    run(work, continues="" if settings["dry_run"] else follow)
 
 
 def _patch(words: tuple[str, ...], file: Path | None, unset: tuple[str, ...]) -> patches.Json:
@@ -122,18 +127,6 @@ def _patch(words: tuple[str, ...], file: Path | None, unset: tuple[str, ...]) ->
     if not patch:
         raise click.UsageError("give PATH=VALUE, --file or --unset")
     return patch
-
-
-def _names_in(file: Path | None) -> list[str]:
-    if file is None:
-        return []
-    try:
-        text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=1 << 20)
-    except TextFileError as problem:
-        raise click.UsageError(f"{file}: {problem}") from None
-    if not (names := [line for line in text.replace("\r\n", "\n").split("\n") if line]):
-        raise click.UsageError(f"{file} names no device")
-    return names
 
 
 @click.argument("name", required=False)
@@ -157,8 +150,8 @@ def status(options: Options, name: str | None, outcomes: tuple[str, ...], wait: 
 
 
 def _change(options: Options, namespace: str, name: str, action: str) -> None:
-    follow = f"see `holdfast rollout status {name} -n {namespace}`"
-    run(managing.change(options, namespace, name, action), writes=True, continues=follow)
+    follow = f"the {action} may go on. See `holdfast rollout status {name} -n {namespace}`"
+    run(managing.change(options, namespace, name, action), continues=follow)
 
 
 @click.argument("name")

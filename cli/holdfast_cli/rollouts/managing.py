@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 from holdfast._shared.documents import patches
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError
+from holdfast.rollouts._client import START_S
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.data.client import open_client
-from holdfast_cli.output import count_text, one_line, print_json, print_table
+from holdfast_cli.output import count_text, print_json, print_table
+from holdfast_cli.rollouts import showing, typos
 
 if TYPE_CHECKING:
-    from holdfast.rollouts import Rollout, RolloutDevice, Rollouts
+    from holdfast.rollouts import Rollout, Rollouts
 
 POLL_S: Final = 0.25
 NOTE_S: Final = 5.0
@@ -30,16 +33,21 @@ KEPT_ROWS_MAX: Final = 20
 
 
 async def start(
-    options: Options, namespace: str, name: str, patch: patches.Json, settings: dict[str, Any], *, waits: bool
-) -> None:
+    options: Options, namespace: str, name: str, patch: patches.Json, selection: dict[str, Any],
+    settings: dict[str, Any], *, waits: bool,
+) -> None:  # fmt: skip
+    """Selection and settings: keyword arguments of `Rollouts.start`."""
     async with open_client(options, namespace) as client:
         options.note_cluster()
-        found = await client.rollouts.start(name, patch, **settings)
+        await typos.warn(client.devices, patch, selection, settings["devices"])
+        limit_s = max(START_S, options.timeout_s)
+        found = await client.rollouts.start(name, patch, **selection, **settings, timeout_s=limit_s)
         if not found.total:
             note("no device matches yet")
         if found.state != "planned":
-            found = await (_settled if waits else _taken)(client.rollouts, name)
-    _print(options, found)
+            with _after(f"rollout {name} has started"):
+                found = await (_settled if waits else _taken)(client.rollouts, name)
+    showing.print_rollout(options, found)
     _check_not_aborted(found, waits=waits)
 
 
@@ -49,13 +57,13 @@ async def list_rollouts(options: Options, namespace: str) -> None:
     if options.is_json:
         print_json({"rollouts": list(map(dataclasses.asdict, found))})
     elif found:
-        rows = ((each.name, each.state, each.stage, each.total, _counts_text(each)) for each in found)
+        rows = ((each.name, each.state, each.stage, each.total, showing.counts_text(each)) for each in found)
         print_table(("NAME", "STATE", "STAGE", "DEVICES", "OUTCOMES"), rows)
     else:
         note(f"namespace {namespace} has no rollouts")
     for each in found:
-        if each.problem:
-            note(f"{each.name}: {each.problem}")
+        if why := each.problem or (each.state == "aborted" and each.reason):
+            note(f"{each.name}: {why}")
 
 
 async def show(options: Options, namespace: str, name: str, outcomes: Sequence[str], *, waits: bool) -> None:
@@ -63,11 +71,11 @@ async def show(options: Options, namespace: str, name: str, outcomes: Sequence[s
         found = await (_settled(client.rollouts, name) if waits else client.rollouts.get(name))
         devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
     if not outcomes:
-        _print(options, found)
+        showing.print_rollout(options, found)
     elif options.is_json:
         print_json({"devices": [each._asdict() for each in devices]})
     elif devices:
-        _print_devices(devices)
+        showing.print_devices(devices)
     else:
         note(f"no device is {' or '.join(outcomes)}")
     _check_not_aborted(found, waits=waits)
@@ -78,15 +86,17 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
     async with open_client(options, namespace) as client:
         options.note_cluster()
         found = await getattr(client.rollouts, action)(name)
-        if action != "pause":
-            found = await (_taken if action == "resume" else _settled)(client.rollouts, name)
         kept = []
-        if found.state == "undone" and (found.counts["overridden"] or found.counts["refused"]):
-            kept = [each async for each in client.rollouts.devices(name, ("overridden", "refused"))]
-    _print(options, found, {"kept": [each._asdict() for each in kept]} if action == "undo" else {})
+        with _after(f"the {action} is stored"):
+            if action != "pause":
+                found = await (_taken if action == "resume" else _settled)(client.rollouts, name)
+            if found.state == "undone" and (found.counts["overridden"] or found.counts["refused"]):
+                kept = [each async for each in client.rollouts.devices(name, ("overridden", "refused"))]
+    more = {"kept": [each._asdict() for each in kept]} if action == "undo" else {}
+    showing.print_rollout(options, found, more)
     if kept and not options.is_json:
         click.echo(f"\nnot restored on {count_text(len(kept), 'device')}:")
-        _print_devices(kept[:KEPT_ROWS_MAX])
+        showing.print_devices(kept[:KEPT_ROWS_MAX])
         if len(kept) > KEPT_ROWS_MAX:
             note(
                 f"all: `holdfast rollout status {name} --devices overridden --devices refused -n {namespace}`"
@@ -94,6 +104,15 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
     if refused := sum(each.outcome == "refused" for each in kept):
         advice = "change the schema, and undo it again"
         raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
+
+
+@contextmanager
+def _after(done: str) -> Iterator[None]:
+    """For the reads that follow a write. Their errors would say that nothing was changed."""
+    try:
+        yield
+    except HoldfastError as problem:
+        raise CommandError(f"{done}, but its state cannot be read: {problem}", EXIT_UNKNOWN) from None
 
 
 async def _taken(rollouts: Rollouts, name: str) -> Rollout:
@@ -113,7 +132,8 @@ async def _settled(rollouts: Rollouts, name: str) -> Rollout:
         try:
             if (found := await rollouts.get(name)).is_settled:
                 return found
-            problem, text = found.problem, f"{found.state}, stage {found.stage}: {_counts_text(found)}"
+            problem = found.problem
+            text = f"{found.state}: {showing.counts_text(found)}. It waits for {showing.awaited(found)}"
         except HoldfastError as failure:
             if not may_pass(failure.reason):
                 raise
@@ -133,35 +153,3 @@ def _check_not_aborted(found: Rollout, *, waits: bool) -> None:
         raise CommandError(
             f"rollout {found.name} was {found.state}" + (f": {found.reason}" if found.reason else "")
         )
-
-
-def _counts_text(found: Rollout) -> str:
-    return ", ".join(f"{count} {outcome}" for outcome, count in found.counts.items() if count)
-
-
-def _print(options: Options, found: Rollout, more: dict[str, Any] | None = None) -> None:
-    if options.is_json:
-        print_json(dataclasses.asdict(found) | (more or {}))
-        return
-    is_staged, where = found.state in {"planned", "running", "paused"}, f"{found.name} -n {found.namespace}"
-    lines = {
-        "rollout": found.name,
-        "state": "planned (dry run: nothing was changed)" if found.state == "planned" else found.state,
-        "reason": found.reason,
-        "problem": found.problem,
-        "desired": patches.dumps(found.desired),
-        "devices": f"{sum(found.counts.values())}"
-        + (f": {_counts_text(found)}" if any(found.counts.values()) else ""),
-        "stage": is_staged and f"{found.stage}, with up to {count_text(found.limit, 'device')}",
-        "failures": found.counts["failed"] and f"see `holdfast rollout status {where} --devices failed`",
-        "next": found.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
-    }
-    for label, text in lines.items():
-        if text:
-            click.echo(f"{label:<9} {one_line(str(text))}")
-
-
-def _print_devices(devices: Sequence[RolloutDevice]) -> None:
-    print_table(
-        ("DEVICE", "OUTCOME", "DETAIL"), ([patches.printable(cell) for cell in each] for each in devices)
-    )

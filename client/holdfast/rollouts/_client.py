@@ -8,6 +8,7 @@ import re
 import secrets
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import timedelta
+from numbers import Integral
 from typing import Any, Final
 
 from holdfast._session import unary
@@ -16,13 +17,16 @@ from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.retry import may_pass
+from holdfast._shared.rollouts import Outcome
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 
 START_S: Final = 300.0
 POLL_S: Final = 0.25
-_PERCENT: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?%")
+DURATION_S_MAX: Final = 30 * 86_400
+_PERCENT: Final = re.compile(r"([0-9]*\.?[0-9]+) ?%")
+_COUNT: Final = re.compile(r"[0-9]{1,15}")
 _Change = pb.RolloutsChangeRequest
 
 Duration = float | timedelta
@@ -92,8 +96,8 @@ class Rollouts:
             devices=_names(devices),
             growth=None if growth is None else real(growth, "growth"),
             rate=None if rate is None else real(rate, "rate"),
-            soak_ms=_ms(soak, "soak"),
-            deadline_ms=_ms(deadline, "deadline"),
+            soak_ms=_ms(soak, "soak", 0),
+            deadline_ms=_ms(deadline, "deadline", 0.001),
             max_failures_percent=None if max_failures is None else _percent(max_failures, "max_failures"),
             heard_again=flag(heard_again, "heard_again"),
             standing=flag(standing, "standing"),
@@ -147,10 +151,10 @@ class Rollouts:
             await asyncio.sleep(POLL_S)
 
     async def devices(
-        self, name: str, outcomes: str | Iterable[str], *, timeout_s: float | None = None
+        self, name: str, outcomes: str | Iterable[str] = (), *, timeout_s: float | None = None
     ) -> AsyncIterator[RolloutDevice]:
-        """The devices that now have an outcome such as "failed". Nodes examine every document."""
-        wanted, place = texts_of(outcomes, "outcomes"), b""
+        """The devices that now have an outcome such as "failed"; without one, all. It scans the fleet."""
+        wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
         while True:
             page = await self._call("Survey", timeout_s, name=name, outcomes=wanted, page=place)
             for each in page.devices:
@@ -189,17 +193,20 @@ def _names(devices: Iterable[str] | None) -> list[str]:
     return names
 
 
-def _ms(given: Duration | None, field: str) -> int | None:
+def _ms(given: Duration | None, field: str, lowest_s: float) -> int | None:
+    """Nodes check the bounds too, but name them in ms."""
     if given is None:
         return None
     seconds = given.total_seconds() if isinstance(given, timedelta) else real(given, field)
-    if not 0 <= seconds < 1e10:
-        raise invalid(field, f"must be from 0 seconds to 30 days, not {seconds:g} seconds")
+    if not lowest_s <= seconds <= DURATION_S_MAX:
+        raise invalid(field, f"must be from {lowest_s:g} seconds to 30 days, not {seconds:g} seconds")
     return round(1000 * seconds)
 
 
 def _percent(given: object, field: str, other: str = "") -> float:
     """A bare number is refused: 0.5 could mean half of the devices, or half a percent."""
+    if given in (0, "0"):
+        return 0
     if not isinstance(given, str) or not (found := _PERCENT.fullmatch(given)):
         raise invalid(field, f'must be a share such as "5%"{other}, not {given!r}')
     return float(found[1])
@@ -208,6 +215,6 @@ def _percent(given: object, field: str, other: str = "") -> float:
 def _canary(given: int | str | None) -> dict[str, Any]:
     if given is None:
         return {}
-    if type(given) is int and 0 < given < 1 << 53:
-        return {"canary_devices": given}
+    if isinstance(given, str | Integral) and _COUNT.fullmatch(str(given)):
+        return {"canary_devices": int(given)}
     return {"canary_percent": _percent(given, "canary", ", or a number of devices")}

@@ -15,6 +15,7 @@ from tests.unit.holdfast_cli.console import Console
         ("set a b", "put"), ("keys", "scan"), ("ls", "scan"), ("rm a", "del"), ("list", "scan"),
         ("status", "cluster status"), ("gett a", "get"), ("Put a b", "put"), ("shard ls", "shard list"),
         ("namespace rm x", "namespace delete"), ("shard lsit", "shard list"),
+        ("rollout rollback x", "rollout undo"), ("rollout cancel x", "rollout abort"),
     ],
 )  # fmt: skip
 def test_a_wrong_command_names_the_right_one(typed, meant):

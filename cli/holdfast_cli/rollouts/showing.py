@@ -1,0 +1,128 @@
+"""How `holdfast rollout ...` prints a rollout and its devices."""
+
+from __future__ import annotations
+
+import dataclasses
+import shlex
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+from holdfast._shared.documents import patches
+from holdfast._shared.rollouts import ENDS
+
+from holdfast_cli.access.calls import time_text
+from holdfast_cli.commands import Options
+from holdfast_cli.output import count_text, one_line, print_json, print_table
+
+if TYPE_CHECKING:
+    from holdfast.rollouts import Rollout, RolloutDevice
+
+
+def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None = None) -> None:
+    """more: further fields of the JSON."""
+    if options.is_json:
+        print_json(dataclasses.asdict(found) | (more or {}))
+        return
+    is_planned, counts, where = found.state == "planned", found.counts, f"{found.name} -n {found.namespace}"
+    unhappy = " ".join(f"--devices {outcome}" for outcome in ("failed", "refused") if counts[outcome])
+    lines = {
+        "rollout": found.name + ("" if is_planned else f", started {time_text(found.created_ms)}"),
+        "state": "planned (dry run: nothing was changed)" if is_planned else found.state,
+        "reason": found.reason,
+        "problem": found.problem,
+        "waits for": not found.problem and awaited(found),
+        "devices": _devices_text(found),
+        "stage": found.state in {"planned", "running", "paused"} and _stage_text(found),
+        "desired": patches.dumps(found.desired),
+        "selection": _selection_text(found.plan["selection"]),
+        "rules": _rules_text(found.plan),
+        "failures": unhappy and f"see `holdfast rollout status {where} {unhappy}`",
+        "next": found.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
+    }
+    for label, text in lines.items():
+        if text:
+            click.echo(f"{label:<10} {one_line(str(text))}")
+
+
+def print_devices(devices: Sequence[RolloutDevice]) -> None:
+    print_table(
+        ("DEVICE", "OUTCOME", "DETAIL"), ([patches.printable(cell) for cell in each] for each in devices)
+    )
+
+
+def counts_text(found: Rollout) -> str:
+    return ", ".join(f"{count} {outcome}" for outcome, count in found.counts.items() if count)
+
+
+def awaited(found: Rollout) -> str:
+    """What must happen before the rollout goes on. Empty: it has ended, or was not started."""
+    if found.state == "running":
+        return _awaited_in_stage(found)
+    return {
+        "paused": f"`holdfast rollout resume {found.name} -n {found.namespace}`",
+        "standing": "devices that join or leave the group",
+        "aborting": "the worker to take the change back from the devices that have not fetched it",
+        "undoing": "the worker to restore the earlier values",
+    }.get(found.state, "")
+
+
+def _awaited_in_stage(found: Rollout) -> str:
+    counts, plan = found.counts, found.plan
+    written = sum(counts[each] for each in ("pending", "trying", "succeeded", "failed", "overridden"))
+    parts = []
+    if unwritten := max(0, min(counts["waiting"], found.limit - written)):
+        parts.append(f"the worker to write {count_text(unwritten, 'device')}")
+    if counts["pending"]:
+        parts.append(f"{count_text(counts['pending'], 'device')} to come online and fetch the change")
+    if counts["trying"]:
+        parts.append(
+            f"{count_text(counts['trying'], 'device')} to report it within {_span(plan['deadline_ms'])}"
+            + (f" and keep it for {_span(plan['soak_ms'])}" if plan["soak_ms"] else "")
+            + (", and then to be heard again" if plan["heard_again"] else "")
+        )
+    return "; ".join(parts) or "the worker's next count"
+
+
+def _devices_text(found: Rollout) -> str:
+    if not (total := sum(found.counts.values())):
+        return "0"
+    return f"{total}{' at its end' if found.state in ENDS else ''}: {counts_text(found)}"
+
+
+def _stage_text(found: Rollout) -> str:
+    if found.limit >= found.total:
+        return f"{found.stage}, the last: all devices" + (", without a canary" if found.stage == 1 else "")
+    return f"{found.stage}, with up to {count_text(found.limit, 'device')}"
+
+
+def _selection_text(chosen: dict[str, Any]) -> str:
+    """As the options of `device list`."""
+    words = ["--prefix", chosen["prefix"]] if chosen["prefix"] else []
+    for name, value in sorted(chosen["labels"].items()):
+        words += ["--label", f"{name}={value}"]
+    for condition in chosen["where"]:
+        words += ["--where", condition]
+    words += ["--differs"] if chosen["differs"] else []
+    words += ["--silent-for", _span(chosen["silent_ms"])] if chosen["silent_ms"] else []
+    return shlex.join(words)
+
+
+def _rules_text(plan: dict[str, Any]) -> str:
+    """As the options of `rollout start`."""
+    canary = plan.get("canary_devices") or f"{plan['canary_percent']:g}%"
+    return (
+        f"--canary {canary} --growth {plan['growth']:g} --rate {plan['rate']:.12g}"
+        f" --soak {_span(plan['soak_ms'])} --deadline {_span(plan['deadline_ms'])}"
+        f" --max-failures {plan['max_failures_percent']:g}%"
+        + " --heard-again" * plan["heard_again"]
+        + " --standing" * plan["standing"]
+    )
+
+
+def _span(ms: int) -> str:
+    """Exact, in the largest unit that allows it."""
+    for unit, length in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000)):
+        if ms and ms % length == 0:
+            return f"{ms // length}{unit}"
+    return f"{ms / 1000:.12g}s"

@@ -1,0 +1,70 @@
+"""Warns of what is legal in a new rollout, but does not fit the devices: a field, a type, a condition."""
+
+from __future__ import annotations
+
+import asyncio
+import difflib
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from holdfast._shared.documents import patches
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import note
+from holdfast_cli.devices import habits, showing
+
+if TYPE_CHECKING:
+    from holdfast.devices import Device, Devices
+
+SAMPLE_DEVICES, SEARCH_S = 100, 5.0
+_TYPES: Final = {
+    bool: "true or false", int: "a number", float: "a number", str: "text", list: "an array",
+    dict: "an object",
+}  # fmt: skip
+
+
+async def warn(
+    devices: Devices, patch: patches.Json, selection: dict[str, Any], names: list[str] | None
+) -> None:
+    """selection: keyword arguments of `Devices.list`. names: the listed devices."""
+    with suppress(HoldfastError, TimeoutError):  # the start reports what is wrong with the cluster
+        async with asyncio.timeout(SEARCH_S):
+            for warning in warnings(patch, await _sample(devices, selection, names))[: habits.WARNINGS_MAX]:
+                note(f"warning: {warning}")
+            if selection["where"] and not names:
+                for doubt in (await devices.count(**selection)).doubts:
+                    note(str(doubt))
+
+
+async def _sample(devices: Devices, selection: dict[str, Any], names: list[str] | None) -> list[Device]:
+    if names:
+        return list(filter(None, await asyncio.gather(*map(devices.get, names[:SAMPLE_DEVICES]))))
+    sample = []
+    listing: Any = devices.list(**selection, on_doubt=lambda _: None)
+    async with aclosing(listing):
+        async for device in listing:
+            sample.append(device)
+            if len(sample) == SAMPLE_DEVICES:
+                break
+    return sample
+
+
+def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
+    """For the fields that no device of the sample has, or none with this type."""
+    sections = [dict(section) for device in sample for section in (device.desired, device.reported)]
+    known = {habits.quoted(path) for section in sections for path in patches.fields(section)}
+    found = []
+    for path, value in patches.fields(patch).items() if known else ():
+        name = habits.quoted(path)
+        values = [each for section in sections if (each := patches.at(section, path)) is not None]
+        if not values:
+            guess = "".join(f". Did you mean {each}?" for each in difflib.get_close_matches(name, known, 1))
+            found.append(f"{name} is on none of the {len(sample)} devices that were sampled{guess}")
+        elif value is not None and _type(value) not in map(_type, values):
+            others = f"the devices have {_type(values[0])}, such as {showing.cell(values[0])}"
+            found.append(f"{name} gets {_type(value)}, but {others}")
+    return found
+
+
+def _type(value: Any) -> str:
+    return next(name for kind, name in _TYPES.items() if isinstance(value, kind))

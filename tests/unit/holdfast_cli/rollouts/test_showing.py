@@ -1,0 +1,37 @@
+"""What `rollout status` says about a rollout."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast.rollouts._results import rollout_of
+from holdfast.v1 import rollouts_pb2 as pb
+from holdfast_cli.commands import Options
+from holdfast_cli.rollouts import showing
+
+PLAN = {
+    "desired": '{"a":1}', "selection": {"where": ["reported/fw<2"]}, "canary_percent": 1, "growth": 5,
+    "rate": 1000, "soak_ms": 90_000, "deadline_ms": 300_000, "max_failures_percent": 10,
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("state", "counts", "text"),
+    [
+        ("running", {"waiting": 100}, "waits for  the worker to write 10 devices"),
+        ("running", {"waiting": 90, "pending": 10}, "waits for  10 devices to come online"),
+        ("running", {"trying": 1}, "waits for  1 device to report it within 5min and keep it for 90s"),
+        ("paused", {"waiting": 100}, "waits for  `holdfast rollout resume dim -n fleet`"),
+        ("done", {"succeeded": 97, "pending": 3}, "100 at its end: 3 pending, 97 succeeded"),
+        ("aborted", {"refused": 5}, "`holdfast rollout status dim -n fleet --devices refused`"),
+        ("standing", {}, "selection  --where 'reported/fw<2'"),
+    ],
+)
+def test_the_status_says_what_happens_next(capsys, state, counts, text):
+    """Counts alone do not tell whether somebody must act."""
+    found = pb.Rollout(
+        namespace="fleet", name="dim", plan=PLAN, state=state, total=100, limit=10, counts=counts
+    )
+
+    showing.print_rollout(Options(), rollout_of(found))
+
+    assert text in capsys.readouterr().out

@@ -1,0 +1,35 @@
+"""What `rollout start` says before it starts. The fake has devices, and then refuses the start itself."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.holdfast_cli.console import Console
+
+
+def warnings(*words):
+    console = Console()
+    console.run("device", "set", "lamp-1", "brightness=80", "net/mtu=1500")
+    console.run("device", "set", "lamp-2", "brightness=70")
+    console.run("device", "sync", "lamp-1", "firmware=1")
+    return console.run("rollout", "start", "it", *words).stderr.partition("Error")[0]
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        ("brightnes=60 --all", "Did you mean brightness?"),
+        ("--unset net/mut --device lamp-1", "Did you mean net/mtu?"),
+        ("brightness=6O --all", "brightness gets text, but the devices have a number"),
+        ("net=1 --all", "net gets a number, but the devices have an object"),
+        ("brightness=1 --where reported/firmware<2", "1 device left out without this field"),
+    ],
+)
+def test_a_typo_gets_a_warning(words, text):
+    """It would otherwise become a setting of a whole fleet."""
+    assert text in warnings(*words.split())
+
+
+def test_known_fields_get_none():
+    """One that devices only report is known too."""
+    assert warnings("brightness=0.5", "firmware=2", "--unset", "net", "--all") == ""
