@@ -9,7 +9,16 @@ import click
 from holdfast._shared.documents import patches
 from holdfast._shared.rollouts import Outcome
 
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, noun, run, verb
+from holdfast_cli.commands import (
+    Options,
+    cluster_options,
+    dry_run_option,
+    namespace_option,
+    note,
+    noun,
+    run,
+    verb,
+)
 from holdfast_cli.devices import assignments, habits
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.files import device_lists
@@ -109,18 +118,28 @@ def start(
         raise click.UsageError(
             "give either --all, or a selection such as --label, --prefix, --where or --device"
         )
-    patch = _patch(words, file, unset)
-    if not literal:
-        patch = habits.checked_for_fleet(patch, is_typed=not file and assignments.are_assignments(words))
+    patch = _patch(words, file, unset, is_literal=literal)
     settings["devices"] = names or None
     follow = f"if it has started, it goes on. See `holdfast rollout status {name} -n {namespace}`"
     work = managing.start(options, namespace, name, patch, selection, settings, waits=wait)
     run(work, continues="" if settings["dry_run"] else follow)
 
 
-def _patch(words: tuple[str, ...], file: Path | None, unset: tuple[str, ...]) -> patches.Json:
+def _patch(
+    words: tuple[str, ...], file: Path | None, unset: tuple[str, ...], *, is_literal: bool
+) -> patches.Json:
     patch = assignments.patch_of(words, file, "desired") or {}
+    is_typed = not file and assignments.are_assignments(words)
+    if not is_literal:
+        patch = habits.checked_for_fleet(patch, is_typed=is_typed)
+    for name, _, value in (word.partition("=") for word in words if is_typed):
+        if value.startswith("{"):
+            note(f"the object is merged into {name}, whose other fields stay: delete them with --unset")
     for path in map(assignments.path_of, unset):
+        if not is_literal:
+            deletion: patches.Json = {}
+            patches.put(deletion, path, None)
+            habits.checked_for_fleet(deletion, is_typed=True)
         if any(other[: len(path)] == path[: len(other)] for other in patches.fields(patch)):
             raise click.UsageError(f"{patches.where(path)} is given twice")
         patches.put(patch, path, None)

@@ -13,6 +13,7 @@ from holdfast._shared.documents import patches
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError
 from holdfast.rollouts._client import START_S
+from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.data.client import open_client
@@ -20,7 +21,8 @@ from holdfast_cli.output import count_text, print_json, print_table
 from holdfast_cli.rollouts import showing, typos
 
 if TYPE_CHECKING:
-    from holdfast.rollouts import Rollout, Rollouts
+    from holdfast import Client
+    from holdfast.rollouts import Rollout
 
 POLL_S: Final = 0.25
 NOTE_S: Final = 5.0
@@ -46,7 +48,7 @@ async def start(
             note("no device matches yet")
         if found.state != "planned":
             with _after(f"rollout {name} has started"):
-                found = await (_settled if waits else _taken)(client.rollouts, name)
+                found = await (_settled if waits else _taken)(client, name)
     showing.print_rollout(options, found)
     _check_not_aborted(found, waits=waits)
 
@@ -68,7 +70,7 @@ async def list_rollouts(options: Options, namespace: str) -> None:
 
 async def show(options: Options, namespace: str, name: str, outcomes: Sequence[str], *, waits: bool) -> None:
     async with open_client(options, namespace) as client:
-        found = await (_settled(client.rollouts, name) if waits else client.rollouts.get(name))
+        found = await (_settled(client, name) if waits else client.rollouts.get(name))
         devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
     if not outcomes:
         showing.print_rollout(options, found)
@@ -89,7 +91,7 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         kept = []
         with _after(f"the {action} is stored"):
             if action != "pause":
-                found = await (_taken if action == "resume" else _settled)(client.rollouts, name)
+                found = await (_taken if action == "resume" else _settled)(client, name)
             if found.state == "undone" and (found.counts["overridden"] or found.counts["refused"]):
                 kept = [each async for each in client.rollouts.devices(name, ("overridden", "refused"))]
     more = {"kept": [each._asdict() for each in kept]} if action == "undo" else {}
@@ -115,36 +117,42 @@ def _after(done: str) -> Iterator[None]:
         raise CommandError(f"{done}, but its state cannot be read: {problem}", EXIT_UNKNOWN) from None
 
 
-async def _taken(rollouts: Rollouts, name: str) -> Rollout:
+async def _lacks_worker(client: Client, found: Rollout) -> bool:
+    """Its problem may also be that devices are offline, which can last for days."""
+    entry = found.problem and await Jobs(client).get(found.namespace, found.name)
+    return bool(entry and entry.phase != "running")
+
+
+async def _taken(client: Client, name: str) -> Rollout:
     """The rollout once a worker runs it, or with the reason why none does."""
     for _ in range(int(WORKER_S / POLL_S)):
-        if not (found := await rollouts.get(name)).problem:
+        if not await _lacks_worker(client, found := await client.rollouts.get(name)):
             break
         await asyncio.sleep(POLL_S)
     return found
 
 
-async def _settled(rollouts: Rollouts, name: str) -> Rollout:
+async def _settled(client: Client, name: str) -> Rollout:
     """The rollout once it has ended or stands. It outlasts short outages, and notes the progress."""
     clock = asyncio.get_running_loop().time
     worked_at, noted_at, noted = clock(), clock(), ""
     while True:
         try:
-            if (found := await rollouts.get(name)).is_settled:
+            if (found := await client.rollouts.get(name)).is_settled:
                 return found
-            problem = found.problem
-            text = f"{found.state}: {showing.counts_text(found)}. It waits for {showing.awaited(found)}"
+            progress = f"{found.state}: {showing.counts_text(found)}. It waits for {showing.awaited(found)}"
+            text = found.problem or progress
+            if not await _lacks_worker(client, found):
+                worked_at = clock()
         except HoldfastError as failure:
             if not may_pass(failure.reason):
                 raise
-            problem = text = str(failure)
-        if not problem:
-            worked_at = clock()
-        elif clock() > worked_at + STUCK_S:
-            raise CommandError(f"rollout {name} is stored, but makes no progress: {problem}", EXIT_UNKNOWN)
-        if clock() > noted_at + NOTE_S and (problem or text) != noted:
-            noted_at, noted = clock(), problem or text
-            note(noted)
+            text = str(failure)
+        if clock() > worked_at + STUCK_S:
+            raise CommandError(f"rollout {name} is stored, but makes no progress: {text}", EXIT_UNKNOWN)
+        if clock() > noted_at + NOTE_S and text != noted:
+            noted_at, noted = clock(), text
+            note(text)
         await asyncio.sleep(POLL_S)
 
 

@@ -111,13 +111,13 @@ def _selection_text(chosen: dict[str, Any]) -> str:
 def _rules_text(plan: dict[str, Any]) -> str:
     """As the options of `rollout start`."""
     canary = plan.get("canary_devices") or f"{plan['canary_percent']:g}%"
-    return (
-        f"--canary {canary} --growth {plan['growth']:g} --rate {plan['rate']:.12g}"
-        f" --soak {_span(plan['soak_ms'])} --deadline {_span(plan['deadline_ms'])}"
-        f" --max-failures {plan['max_failures_percent']:g}%"
-        + " --heard-again" * plan["heard_again"]
-        + " --standing" * plan["standing"]
-    )
+    words = [
+        f"--canary {canary} --growth {plan['growth']:g} --rate {plan['rate']:.12g}",
+        f"--soak {_span(plan['soak_ms'])} --deadline {_span(plan['deadline_ms'])}",
+        f"--max-failures {plan['max_failures_percent']:g}%",
+        *(f"--{flag.replace('_', '-')}" for flag in ("heard_again", "standing") if plan[flag]),
+    ]
+    return " ".join(words)
 
 
 def _span(ms: int) -> str:

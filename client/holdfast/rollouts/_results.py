@@ -17,7 +17,7 @@ class Rollout:
     Attributes:
         state: running, paused, standing, done, aborting, aborted, undoing, undone, or planned (dry run).
         reason: why it has aborted by itself. None: it has not.
-        problem: why no worker makes progress. None: nothing is wrong.
+        problem: why it makes no progress: no worker runs it, or too few devices answer. None: it does.
         total: the devices that matched at its start.
         stage: the canary is stage 1.
         limit: how many devices may have the change in this stage.

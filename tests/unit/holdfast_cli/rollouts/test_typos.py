@@ -22,6 +22,7 @@ def warnings(*words):
         ("--unset net/mut --device lamp-1", "Did you mean net/mtu?"),
         ("brightness=6O --all", "brightness gets text, but the devices have a number"),
         ("net=1 --all", "net gets a number, but the devices have an object"),
+        ('net={"mtu":1} --all', "whose other fields stay"),
         ("brightness=1 --where reported/firmware<2", "1 device left out without this field"),
     ],
 )
@@ -33,3 +34,10 @@ def test_a_typo_gets_a_warning(words, text):
 def test_known_fields_get_none():
     """One that devices only report is known too."""
     assert warnings("brightness=0.5", "firmware=2", "--unset", "net", "--all") == ""
+
+
+def test_a_path_to_unset_is_checked_also_beside_json():
+    """The names in JSON are taken as they are, but this one was typed."""
+    refused = Console().run("rollout", "start", "it", '{"a": 1}', "--unset", "net.mtu", "--all")
+
+    assert (refused.exit_code, "net/mtu" in refused.stderr) == (2, True)
