@@ -174,6 +174,7 @@ def test_a_second_restore_leaps_beyond_the_first(seals):
     place.now_ms = 1_700_000_000_000
     place.set(a=1)
     place.upgrade()
+    place.now_ms += 1000
     backup, seen = place.get(), place.set(a=2).version
     for _ in range(2):
         place.now_ms += 60_000
@@ -181,6 +182,19 @@ def test_a_second_restore_leaps_beyond_the_first(seals):
         place.put(backup)
         assert place.call("Get").document.version > seen
         seen = max(place.set(a=number).version for number in range(50))
+
+
+def test_bytes_from_before_the_upgrade_do_not_lower_the_version():
+    """Nothing tells them from a document that was not written since."""
+    place = Place(seals=False)
+    place.set(a=1)
+    saved = place.get()
+    place.upgrade()
+    place.now_ms += 1000
+    seen = place.set(a=2).version
+    place.now_ms += 1000
+    place.put(saved)
+    assert place.call("Get").document.version > seen
 
 
 def test_a_mirror_has_the_versions_of_its_source_until_it_is_promoted():
@@ -206,7 +220,7 @@ def test_an_upgrade_keeps_points_and_starts_versions():
             asyncio.run(methods.UNARY[method](place, getattr(pb, f"Devices{method}Request")(**fields)))
     place.upgrade()
     assert place.call("Sync", since=latest, reported='{"r":1}').point == latest
-    assert place.set(c=3).version == 3
+    assert place.set(c=3).version > 0
     assert [place.call("Sync", since=point).patch for point in (old, latest)] == ['{"a":2,"c":3}', '{"c":3}']
 
 

@@ -37,8 +37,6 @@ TRANSIT_MS: Final = 1000
 """Added to `waited_ms`, for the time that a retry spends in transit."""
 LEAP: Final = 1_000_000
 """Of a copy whose version is ahead of its age."""
-RESTORED_REVISION_MIN: Final = 1 << 40
-"""No shard counts so far. A restore gives keys the time in microseconds as their revision."""
 _ID: Final = operator.attrgetter("id")
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _POINT: Final = re.compile(r"([0-9a-f]{1,16})\.(.+)")
@@ -131,8 +129,9 @@ class Document:
             self._is_copy |= max((0, *stored.revisions, *stored.trail[:1])) >= self.key_revision
         record.unsealed_until = 0 if self._is_copy else self.key_revision
         self.version = max(1, record.version)
-        if not home.is_mirror and (self._is_copy or self.key_revision >= RESTORED_REVISION_MIN):
-            # The device may have seen any version of any other copy, so only the time can be trusted.
+        if not home.is_mirror:
+            # The device may have seen any version of another copy, so only the time can be trusted. That
+            # also holds for bytes from before feature level 4, which may have been put back.
             unused = _version_at(self.now_ms - record.created_ms, record.first_version)
             self.version = _wrapped(unused if unused > self.version else self.version + LEAP)
             self.has_leapt = True
