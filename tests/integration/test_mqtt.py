@@ -43,6 +43,7 @@ def cluster(tmp_path_factory, broker):
 
     destinations = {"default": destination("holdfast-bridge"), "plain": {"broker": broker.url}}
     destinations["confined"] = destination("somebody")
+    destinations["nameless"] = {key: destinations["default"][key] for key in ("broker", "tls_ca")}
     with secured(tmp_path_factory.mktemp("mqtt"), nodes=1) as started, ExitStack() as stack:
         started.run("namespace create fleet --hashed --noevict --shards 2")
         environment = variables(started.tls._asdict()) | {"HOLDFAST_ENDPOINTS": started.endpoints}
@@ -276,6 +277,7 @@ def test_create_refuses_what_cannot_work(cluster):
     for words, cause in (
         ("second", "serves these topics"),
         ("second --to plain", "check mqtt:// or mqtts://"),
+        ("second --to nameless", "tls_cert"),
         ("second --to confined", "Check the rights of the bridge's user"),
         ("second --prefix /things", "single quotes"),
         ("second --prefix other -n default", "evicts keys"),

@@ -22,6 +22,7 @@ listener {port} {host}
 allow_anonymous true
 set_tcp_nodelay true
 max_queued_messages 100000
+max_inflight_messages 4000
 log_dest stderr
 log_dest topic
 persistence true

@@ -12,10 +12,11 @@ import asyncio
 import logging
 import socket
 import ssl
+import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paho.mqtt import client as paho
 from paho.mqtt.enums import CallbackAPIVersion
@@ -28,13 +29,24 @@ from holdfast_worker.run import RetryError
 
 ANSWER_S: Final = 10
 """For each step of the start, and the keepalive."""
+TAKEN_S: Final = 60
+"""For the acknowledgement of a message. An overloaded broker may drop it."""
 SESSION_S: Final = 24 * 3600
 """How long the broker keeps requests for a bridge that is down."""
 UNACKNOWLEDGED_MAX: Final = 4000
 """In each direction."""
+IDLE_MAX: Final = 10
+"""With fewer unacknowledged messages, those of `publish_if_idle` are sent."""
+TURN_S: Final = 0.002
+"""After a longer read, other work gets this time. Paho reads as many packets at once as are unacknowledged,
+and an event of the cluster needs many passes of the event loop.
+"""
 PACKET_BYTES_MAX: Final = 16 << 20
 """The broker drops larger messages instead of sending them here."""
 HEADER_BYTES: Final = 16
+_CLOSED_AT_ONCE: Final = (
+    "has closed the connection at once: check mqtt:// or mqtts://, tls_cert, and that it speaks MQTT 5"
+)
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +59,12 @@ class Message:
     payload: bytes
     number: int
     is_done: bool = False
+
+
+class _Sent(NamedTuple):
+    topic: str
+    at: float
+    taken: asyncio.Future[bool] | None
 
 
 class Connection:
@@ -69,7 +87,7 @@ class Connection:
         self._arrived: deque[Message] = deque()
         self._unsent: deque[tuple[str, bytes, asyncio.Future[bool]]] = deque()
         self._optional: deque[tuple[str, bytes]] = deque(maxlen=UNACKNOWLEDGED_MAX)
-        self._sent: dict[int, tuple[str, asyncio.Future[bool] | None]] = {}
+        self._sent: dict[int, _Sent] = {}
         self._sent_max, self._bytes_max = 0, PACKET_BYTES_MAX
 
     # ---- start and end: they raise RetryError ----
@@ -84,8 +102,11 @@ class Connection:
         connecting = self._loop.run_in_executor(None, self._connect)
         try:
             link = await asyncio.shield(connecting)
+        except (ConnectionResetError, ssl.SSLEOFError):
+            raise self._error(_CLOSED_AT_ONCE) from None
         except (OSError, ValueError) as problem:
-            raise RetryError(f"cannot connect to the broker {self._broker.address}: {problem}") from None
+            advice = ". Check tls_ca, tls_cert and tls_key" * isinstance(problem, ssl.SSLError)
+            raise self._error(f"cannot be reached: {problem}{advice}") from None
         finally:
             await asyncio.wait([connecting])  # a late one would take the session from the next worker
         client.on_connect, client.on_disconnect = self._on_connect, self._on_disconnect
@@ -116,12 +137,12 @@ class Connection:
         if broker.user:
             client.username_pw_set(broker.user, broker.password or None)
         client.max_inflight_messages = 0  # the broker's limit is known only later
-        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # Paho has no types here
+        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
         wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
         wishes.MaximumPacketSize = PACKET_BYTES_MAX
         client.connect(broker.host, broker.port, ANSWER_S, clean_start=False, properties=wishes)
-        link = client.socket()
-        assert isinstance(link, socket.socket), "the transport is TCP"
+        if not isinstance(link := client.socket(), socket.socket):  # Paho's first write has failed
+            raise ConnectionResetError
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return link
 
@@ -135,6 +156,8 @@ class Connection:
         """Sends pings until the connection fails."""
         while not self._failure.done():
             self._paho.loop_misc()
+            if self._sent and self._loop.time() >= next(iter(self._sent.values())).at + TAKEN_S:
+                self._fail(f"has not acknowledged a message for {TAKEN_S} s: it is overloaded")
             await asyncio.wait([self._failure], timeout=1)
         raise self._error(self._failure.result())
 
@@ -172,20 +195,29 @@ class Connection:
         elif self._sent_max:
             self._fail("has closed the connection: it has stopped, or another bridge has the same user")
         else:
-            advice = "check mqtt:// or mqtts://, the certificate, and that it speaks MQTT 5"
-            self._fail(f"has closed the connection at once: {advice}")
+            self._fail(_CLOSED_AT_ONCE)
 
     # ---- receiving ----
 
     def _read(self) -> None:
+        began = time.monotonic()
         try:
             self._paho.loop_read()
         except Exception as problem:  # noqa: BLE001 - Paho raises many kinds for a packet that is not MQTT
             self._fail(f"has sent what the bridge cannot read: {problem!r}")
             return
+        if not isinstance(link := self._paho.socket(), socket.socket):
+            return
+        is_long = time.monotonic() > began + TURN_S
         # What TLS has decrypted no longer makes the socket readable.
-        if isinstance(link := self._paho.socket(), ssl.SSLSocket) and link.pending():
-            self._loop.call_soon(self._read)
+        if is_long or (isinstance(link, ssl.SSLSocket) and link.pending()):
+            self._loop.remove_reader(link)
+            self._loop.call_later(TURN_S * is_long, self._read_on, link)
+
+    def _read_on(self, link: socket.socket) -> None:
+        if link.fileno() >= 0:  # it is still open
+            self._loop.add_reader(link, self._read)
+            self._read()
 
     def _on_message(self, _client: object, _data: object, given: paho.MQTTMessage) -> None:
         message = Message(given.topic, bytes(given.payload), given.mid if given.qos else 0)
@@ -231,15 +263,16 @@ class Connection:
 
     def _send(self) -> None:
         while self._unsent and len(self._sent) < self._sent_max:
-            topic, payload, taken = self._unsent.popleft()
-            self._sent[self._paho.publish(topic, payload, qos=1).mid] = topic, taken
-        # The broker's acknowledgements queue behind a flood, so half of its window stays free.
-        while self._optional and 2 * len(self._sent) < self._sent_max:
-            topic, payload = self._optional.popleft()
-            self._sent[self._paho.publish(topic, payload, qos=1).mid] = topic, None
+            self._send_one(*self._unsent.popleft())
+        # The broker's acknowledgements queue behind a flood, so most of its window must stay free.
+        while self._optional and len(self._sent) < min(IDLE_MAX, self._sent_max / 2):
+            self._send_one(*self._optional.popleft(), None)
+
+    def _send_one(self, topic: str, payload: bytes, taken: asyncio.Future[bool] | None) -> None:
+        self._sent[self._paho.publish(topic, payload, qos=1).mid] = _Sent(topic, self._loop.time(), taken)
 
     def _on_publish(self, _client: object, _data: object, number: int, code: Any, _more: object) -> None:
-        topic, taken = self._sent.pop(number)
+        topic, _, taken = self._sent.pop(number)
         if code.is_failure:
             self._fail(f"refuses a message to {topic[:200]}: {code}. Check the rights of the bridge's user")
             return

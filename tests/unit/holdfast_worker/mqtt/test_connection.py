@@ -1,0 +1,81 @@
+"""The connection, with a scripted broker that takes 20 messages at once and acknowledges none."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+from holdfast_worker.destinations import Broker
+from holdfast_worker.mqtt import connection
+from holdfast_worker.run import RetryError
+
+ACCEPTED = bytes.fromhex("20 06 00 00 03 21 0014")
+REFUSED_BY_MQTT_3 = bytes.fromhex("20 02 00 01")
+SUBSCRIBE, PUBLISH = 8, 3
+
+
+@asynccontextmanager
+async def opened(greeting=ACCEPTED):
+    """Yields the connection, and a queue of the packets that it has published."""
+
+    async def serve(reader, writer):
+        writer.write(greeting)
+        with suppress(ConnectionError):
+            while head := await reader.read(1):
+                packet = await reader.readexactly((await reader.readexactly(1))[0])
+                if head[0] >> 4 == SUBSCRIBE:  # it refuses the hints
+                    writer.write(b"\x90\x05" + packet[:2] + b"\x00\x01\x87")
+                elif head[0] >> 4 == PUBLISH:
+                    published.put_nowait(packet)
+        writer.close()
+        has_ended.set()
+
+    published, has_ended = asyncio.Queue(), asyncio.Event()
+    async with asyncio.timeout(60), await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        link = connection.Connection(Broker(*server.sockets[0].getsockname()), "bridge")
+        try:
+            await link.open(["requests"], "hints", print)
+            yield link, published
+        finally:
+            link.close()
+            await has_ended.wait()
+
+
+def test_answers_to_a_flood_hold_up_no_delta():
+    """The broker's acknowledgements of them wait behind the flood."""
+
+    async def scenario():
+        async with opened() as (link, published):
+            for _ in range(100):
+                link.publish_if_idle("rejected", b"")
+            link.publish("delta", b"")
+            assert link.backlog == 0
+            while b"delta" not in await published.get():
+                pass
+
+    asyncio.run(scenario())
+
+
+def test_a_message_that_is_never_acknowledged_ends_the_connection(monkeypatch):
+    """Its device would wait for ever, and with it the acknowledgements of all later requests."""
+    monkeypatch.setattr(connection, "TAKEN_S", 0)
+
+    async def scenario():
+        async with opened() as (link, _):
+            link.publish("delta", b"")
+            with pytest.raises(RetryError, match="has not acknowledged"):
+                await link.keep()
+
+    asyncio.run(scenario())
+
+
+def test_an_old_broker_is_told_from_a_wrong_password():
+    """It answers in the form of MQTT 3.1.1."""
+
+    async def scenario():
+        with pytest.raises(RetryError, match="needs MQTT 5"):
+            async with opened(REFUSED_BY_MQTT_3):
+                pass
+
+    asyncio.run(scenario())
