@@ -67,9 +67,9 @@ class Change:
     # ---- giving ----
 
     def may_refuse(self, document: Document) -> bool:
-        """False if `draft` is sure to give all fields, which is much cheaper to tell."""
+        """False if the document is sure to get all fields, which is much cheaper to tell than a draft."""
         size = len(document.record.desired.json) + len(self.plan.desired)
-        return bool(self._rules or self.plan.standing or size > SMALL_CHARS)
+        return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
 
     def draft(self, document: Document) -> Draft:
         before, reported = document.values("desired"), document.values("reported")

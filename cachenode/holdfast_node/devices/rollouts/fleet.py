@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.store import Store, edited
 from holdfast._shared.protocol.argument_types import invalid
@@ -88,6 +88,7 @@ class Fleet:
         self.change = Change(record.plan, record.name, record.job["id"], rules)
         self._store, self._records, self.began_ms = store, records, record.job["created_ms"]
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
+        self._rules = rules
         self._rivals: dict[int, bool] = {}
 
     async def verdict(self, document: Document) -> Verdict | None:
@@ -106,6 +107,7 @@ class Fleet:
         mark = marks.find(document, change.id)
         if mark is not None and not mark.withdrawn:
             if self._is_undone:
+                await self._make_way()
                 change.restored(document, mark)  # raises why it was not
             if self._is_active and change.plan.standing and not change.selects(document):
                 return Verdict(Outcome.LEFT)
@@ -114,23 +116,26 @@ class Fleet:
             return change.judge(document, mark)
         if not change.selects(document):
             return None
-        may_refuse = self._is_active and (document.record.marks or change.may_refuse(document))
-        if may_refuse and not (await self.draft(document)).fields:
+        if self._is_active and change.may_refuse(document) and not (await self.draft(document)).fields:
             return Verdict(Outcome.OVERRIDDEN, "it has values of its own")
         return Verdict(Outcome.WAITING)
 
     async def candidate(self, document: Document, rank_max: int) -> Verdict | None:
         """As `verdict`, but None unless the device waits and has at most this rank. It judges nobody."""
-        mark = marks.find(document, self.change.id)
-        if (mark is not None and not mark.withdrawn) or rank_of(document, self.began_ms) > rank_max:
+        change, mark = self.change, marks.find(document, self.change.id)
+        has_it = mark is not None and not mark.withdrawn
+        if has_it or rank_of(document, self.began_ms) > rank_max or not change.selects(document):
             return None
-        verdict = await self.verdict(document)
-        if verdict is None or verdict.outcome is not Outcome.WAITING:
-            return None
-        with suppress(RefusedError):  # it is damaged
-            if rank_max > RANK_MAX or not self.change.draft(document).is_unchanged:
-                return verdict
-        return None
+        if rank_max <= RANK_MAX or change.may_refuse(document):
+            try:
+                draft = await self.draft(document)
+            except HoldfastError as problem:
+                if problem.reason not in (Reason.INVALID, Reason.WRONG_TYPE):
+                    raise
+                return None
+            if not draft.fields or (draft.is_unchanged and rank_max <= RANK_MAX):
+                return None
+        return Verdict(Outcome.WAITING)
 
     async def draft(self, document: Document) -> Draft:
         """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
@@ -138,7 +143,13 @@ class Fleet:
             path = self.change.shared_path(marks.paths_of(mark))
             if path and mark.id != self.change.id and await self._is_rival(mark):
                 raise overlap_error(mark.name, path, document.device)
+        await self._make_way()
         return self.change.draft(document)
+
+    async def _make_way(self) -> None:
+        """Call before a check of the schema."""
+        if self._rules and schema.is_slow(self._rules):
+            await self._store.take_turn()
 
     async def _is_rival(self, mark: marks.Mark) -> bool:
         if mark.id not in self._rivals:
