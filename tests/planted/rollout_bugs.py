@@ -28,7 +28,7 @@ _IN_ANY_RUN = (
         "A worker is killed during the canary.",
         (
             Edit(_JOB, "self._count_at = 0.0", "self._count_at = self._state.given = 0"),
-            Edit(_STAGES, "max(state.given, tally.have_it)", "state.given"),
+            Edit(_STAGES, "max(state.given, tally.have_it)", "max(state.given, 0)"),
         ),
     ),
     Bug(
@@ -36,21 +36,27 @@ _IN_ANY_RUN = (
         "A device that has not reported the value by its deadline counts as a success.",
         _DESIGN,
         "A setting makes devices hang.",
-        (Edit(_CHANGE, "_failure(reported, wrong if mark.answered else [])", "Verdict(Outcome.SUCCEEDED)"),),
+        (
+            Edit(
+                _CHANGE,
+                "_failure(reported, wrong if mark.answered else [])",
+                'Verdict(Outcome.SUCCEEDED, "silent")',
+            ),
+        ),
     ),
     Bug(
         "rollout-undo-deletes",
         "An undo deletes the field instead of restoring its predecessor.",
         _DESIGN,
         "A rollout over a field that devices have is undone.",
-        (Edit(_LAYERS, "_assign(values, path, field.predecessor)", "_assign(values, path, None)"),),
+        (Edit(_LAYERS, "_assign(values, path, field.predecessor)", "_assign(values, field.path, None)"),),
     ),
     Bug(
         "rollout-hand-takes-nothing",
         "A field that is set by hand stays the rollout's.",
         _DESIGN,
         "A field is set by hand before an undo.",
-        (Edit(_MARKS, "_lose(document.record.marks[:], by_hand)", "False"),),
+        (Edit(_MARKS, "_lose(document.record.marks[:], by_hand)", "_lose([], by_hand)"),),
     ),
     Bug(
         "rollout-step-given-twice",
@@ -59,7 +65,7 @@ _IN_ANY_RUN = (
         "A worker or a node is killed during a step.",
         (
             Edit(_FLEET, "mark.step >= step", "mark.step > step"),
-            Edit(_FLEET, "if has_it or not change.selects", "if not change.selects"),
+            Edit(_FLEET, "if has_it or not change.selects", "if False or not change.selects"),
         ),
     ),
 )
@@ -69,14 +75,17 @@ _BY_SCHEDULE = (
         "An abort or undo forgets the step that was under way, so its devices get no mark.",
         _DESIGN,
         "A write of that step arrives after the undo.",
-        (Edit(_JOB, "await self._step(Action.WITHDRAW, state.batch)", "state.batch = []"),),
+        (Edit(_JOB, "await self._step(Action.WITHDRAW, state.batch)", "state.batch.clear()"),),
     ),
     Bug(
         "rollout-mark-not-compared",
         "A step writes a document that a later step has marked.",
         _DESIGN,
         "A write of the step meets a conflict after the undo, and is computed again.",
-        (Edit(_FLEET, "mark.step >= step", "mark.step == step"), Edit(_FLEET, "await step.check()", "pass")),
+        (
+            Edit(_FLEET, "mark is not None and mark.step >= step", "mark is not None and mark.step == step"),
+            Edit(_FLEET, "await step.check()", "(lambda: step.check)()"),
+        ),
     ),
     Bug(
         "rollout-abort-leaves-offline",

@@ -79,13 +79,15 @@ class Methods:
     async def _repeated(self, request: pb.RolloutsStartRequest) -> pb.Rollout:
         """The rollout of an earlier attempt. Raises INVALID if the name is another's."""
         found = await self._records.find(request.name)
-        if found is not None and found.plan == request.plan and not request.dry_run:
+        path = f"{request.namespace}/{request.name}"
+        if found is None:
+            raise invalid("name", f"job {path} already exists, and is no rollout: choose another name")
+        if found.plan == request.plan and not request.dry_run:
             has_id = found.job["settings"].get("request_id") == request.request_id
             if has_id and (request.request_id or found.is_active):
                 return await self._shown(found)
-        path, state = f"{request.namespace}/{request.name}", f", and is {found.state}" if found else ""
         advice = f"choose another name, or give up its undo with `holdfast job delete {path}`"
-        raise invalid("name", f"job {path} already exists{state}: {advice}")
+        raise invalid("name", f"job {path} already exists, and is {found.state}: {advice}")
 
     async def get(self, request: pb.RolloutsGetRequest) -> pb.RolloutsGetResponse:
         return pb.RolloutsGetResponse(rollout=await self._shown(await self._records.get(request.name)))
