@@ -147,6 +147,7 @@ def test_simulated_devices_speak_mqtt_and_the_bridge_rests_without_its_broker(tm
         url = cluster.said("can connect to").split()[-1]
         figures = cluster.json(*line.split(), "--mqtt", url)
         assert (figures["wrong"], figures["hanging"] > 0) == (0, True)
+        assert "serves these topics" in cluster.run("mqtt", "create", "--to", url, "-n", "fleet").stderr
         cluster.stop()
     with dev(data, base) as cluster:
         cluster.said("is paused")

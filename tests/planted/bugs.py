@@ -12,7 +12,7 @@ from tests.planted.cache_bugs import CACHE_BUGS
 from tests.planted.disk_bugs import DISK_BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
-from tests.planted.job_bugs import MIRROR_BUGS, WRITE_BEHIND_BUGS
+from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.raft_bugs import RAFT_BUGS
 from tests.planted.read_bugs import READ_BUGS
@@ -23,4 +23,6 @@ BUGS = {
     bug.name: bug
     for bug in (*RAFT_BUGS, *DISK_BUGS, *READ_BUGS, *CACHE_BUGS, *FOUND_BUGS, *RESHAPE_BUGS, *EVICTION_BUGS)
 } | {bug.name: bug for bug in QUEUE_BUGS}
-EVERY_BUG = BUGS | {bug.name: bug for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS)}
+EVERY_BUG = BUGS | {
+    bug.name: bug for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS, *MQTT_BUGS)
+}

@@ -1,6 +1,6 @@
 """Bugs where the changes of a job land. The simulator has neither a mirror nor a real database.
 
-property/mirror_runs.py and property/write_behind_runs.py find them.
+property/mirror_runs.py and property/write_behind_runs.py find them, and the harness that of MQTT.
 """
 
 from __future__ import annotations
@@ -79,5 +79,15 @@ WRITE_BEHIND_BUGS = (
                 "if connection.execute(self._advance, step).rowcount < 0:",
             ),
         ),
+    ),
+)
+
+MQTT_BUGS = (
+    Bug(
+        "mqtt-resends-nothing",
+        "A bridge that starts does not send the deltas that were missed meanwhile.",
+        "docs/design/mqtt.md",
+        "A setting changes while the bridge or the broker is down. `python -m holdfast_chaos mqtt` finds it.",
+        (Edit("holdfast_worker.mqtt.notices", "await self._resend_all()", "self._has_gap.clear()  # only"),),
     ),
 )

@@ -35,6 +35,8 @@ NAMESPACE = "fleet"
 SHARDS = 3
 REPORT_S = 5.0
 BAD = {"firmware": "2.6.0"}
+BAD_ROLLOUT = "holdfast rollout start bad firmware=2.6.0 --label simulated=yes --deadline 10s --wait"
+"""By the label, because the namespace may have real devices too."""
 MQTT_DEVICES_MAX = 10_000
 
 EXAMPLES = """
@@ -179,8 +181,7 @@ async def simulate(
             await devices.join()
             note(f"{plan.devices} devices are running; try: holdfast device list --differs -n {namespace}")
             if plan.bad == BAD:
-                rollout = f"holdfast rollout start bad firmware={BAD['firmware']} --all --deadline 10s --wait"
-                note(f"to see a bad rollout stop: {rollout} -n {namespace}")
+                note(f"to see a bad rollout stop: {BAD_ROLLOUT} -n {namespace}")
             await devices.live(seconds)
             wrong = await devices.check()
         except ExceptionGroup as group:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 import holdfast
-from holdfast_worker.mqtt.topics import KIND
+from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND
 from holdfast_worker.records import Job
 from holdfast_worker.store import Jobs
 
@@ -25,10 +25,14 @@ async def start(folder: Path, shape: Shape, namespace: str, url: str) -> None:
     destination = dev_worker.add_destination(folder, "broker", url)
     async with _connect(shape) as client:
         jobs = Jobs(client)
-        if existing := await jobs.get(namespace, NAME):
-            job = (await jobs.change(existing.job, destination=destination, paused=False)).job
+        # The user may have replaced it by one of another name. Two on the same topics would both answer.
+        known = [entry.job for entry in await jobs.entries() if entry.job.kind == KIND]
+        own = [job for job in known if (job.namespace, job.name) == (namespace, NAME)]
+        if found := own or [job for job in known if job.destination == destination]:
+            job = (await jobs.change(found[0], destination=destination, paused=False)).job
         else:
-            job = Job(namespace=namespace, name=NAME, kind=KIND, destination=destination)
+            settings = {"prefix": DEFAULT_PREFIX}
+            job = Job(namespace=namespace, name=NAME, kind=KIND, destination=destination, settings=settings)
             await jobs.create(job)
         entry = await jobs.wait(job, lambda each: each.phase in {"running", "stopped"}, START_S)
     if entry is None or entry.phase != "running":
