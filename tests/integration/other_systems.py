@@ -7,7 +7,8 @@ from pathlib import Path
 # Takes away what Python has on Unix only. The libraries come first: they have their own code for each system.
 _SITECUSTOMIZE = """
 import asyncio, http.server, multiprocessing, os, select, signal, socket, subprocess, sys, sysconfig, time
-import click, click.testing, grpc.aio, prompt_toolkit, rich.console, rich.live, rich.progress, rich.table
+import click, click.testing, grpc.aio, paho.mqtt.client, prompt_toolkit
+import rich.console, rich.live, rich.progress, rich.table
 sysconfig.get_config_vars()
 sys.platform = {system!r}
 if sys.platform == "win32":

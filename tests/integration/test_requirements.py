@@ -80,9 +80,9 @@ def test_a_command_that_needs_the_mqtt_library_names_its_extra(command: str) -> 
 
 
 def test_the_packages_of_the_extra_are_checked() -> None:
-    """All but uvloop, without which a node runs too."""
+    """All but uvloop, without which a node runs too. It gets jsonschema-rs from the extra `cli`."""
     extra = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["server"]
-    named = {text.partition("=")[0].partition(">")[0] for text in extra}
+    named = {text.partition("=")[0].partition(">")[0] for text in extra} | {"jsonschema-rs"}
     distributions = {metadata.packages_distributions()[name][0].lower().replace("_", "-") for name in MODULES}
 
     assert distributions == named - {"holdfast-cache[cli,worker]", "uvloop"}

@@ -16,8 +16,8 @@ from holdfast_chaos.fleets.rollout_judge import BAD, CANARY_PERCENT, GOOD, Kill,
 from holdfast_chaos.fleets.stage import STALL_S_MAX, Programs, Stage, patiently, restart, staged, until
 from holdfast_chaos.workloads.tasks import now_ms
 
-DEADLINE_S: Final = 3
-"""For the devices of the bad rollout."""
+DEADLINE_S: Final = 12
+"""For the devices of the bad rollout. It outlasts a takeover, so the next worker must still wait."""
 KILL_S: Final = 2
 """The rate of the good rollout leaves at least so much time for each kill."""
 BY_HAND: Final = 1_000_000_000
@@ -57,7 +57,6 @@ class _Steps:
         async with fleet.running():
             await self._start("bad", BAD, "--deadline", f"{DEADLINE_S}s")
             await until(fleet.written.__len__, 1, "devices with the bad value")
-            await asyncio.sleep(DEADLINE_S / 3)
             await self._kill_both("bad")
             await self._rest("bad", seen)
             await fleet.settle()
