@@ -287,7 +287,7 @@ def counting(fleets: list[Fleet], options) -> None:
         def is_over(until: float = until) -> bool:
             return time.monotonic() > until
 
-        with ThreadPoolExecutor() as pool:
+        with ThreadPoolExecutor(max(1, counts)) as pool:
             loops = [pool.submit(repeat, ways["count"], is_over) for _ in range(counts)]
             took = sorted(
                 ms for window in times_ms(lambda: client.devices.get("x"), is_over) for ms in window

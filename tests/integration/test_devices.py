@@ -251,8 +251,12 @@ def test_a_count_and_a_watch_see_each_device_once_while_shards_change(cluster, s
         client.devices.delete("model")
         with client.devices.watch_fleet("model", watch.point) as resumed:
             assert resumed.next(60).deleted
-        with pytest.raises(holdfast.InvalidError, match="point"):
+        with pytest.raises(holdfast.InvalidError, match="watch of this fleet"):
             client.devices.watch_fleet("other", watch.point)
+        command(cluster, "namespace delete many --confirm many")
+        command(cluster, "namespace create many --noevict")
+        with pytest.raises(holdfast.RefusedError, match="list the devices"):
+            client.devices.watch_fleet("model", watch.point)
 
 
 @pytest.fixture(scope="module")

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import base64
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from holdfast._shared.documents.fleet_changes import change_of
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2
 from holdfast.v1 import devices_pb2 as pb
 
@@ -21,20 +22,38 @@ QUIET_S: Final = 1.0
 SLICE_BYTES: Final = 16 * limits.KIB
 """Other work runs after so many bytes of events."""
 RESPONSE_BYTES: Final = limits.MIB
+_WRONG_POINT: Final = "must be `point` of an earlier watch of this fleet, with the same namespace and prefix"
+_COMPACTED: Final = (
+    "the changes to send are no longer kept, or the namespace was replaced, restored or promoted: start a"
+    " watch without a point, and then list the devices"
+)
 
 
-def keys_request(request: pb.DevicesWatchFleetRequest) -> cache_pb2.WatchPrefixRequest:
-    """Raises INVALID."""
+async def watch_fleet(
+    request: pb.DevicesWatchFleetRequest,
+    call: Call,
+    watch_prefix: Callable[[cache_pb2.WatchPrefixRequest, Call], Awaitable[None]],
+    now: Callable[[], float],
+) -> None:
+    """Raises the HoldfastError that ends the call. The advice of WatchPrefix would name what this lacks."""
     try:
         point = base64.b64decode(request.point, validate=True)
     except ValueError:
-        raise invalid("point", "must be `point` of an earlier watch of this fleet") from None
-    return cache_pb2.WatchPrefixRequest(
+        raise invalid("point", _WRONG_POINT) from None
+    keys = cache_pb2.WatchPrefixRequest(
         namespace=request.namespace, prefix=request.prefix.encode(), point=point, with_previous=True
     )
+    try:
+        await watch_prefix(keys, _FleetCall(call, request.point, now))
+    except HoldfastError as problem:
+        if problem.reason is Reason.COMPACTED:
+            raise error(Reason.COMPACTED, _COMPACTED) from None
+        if problem.field == "point":
+            raise invalid("point", _WRONG_POINT) from None
+        raise
 
 
-class FleetCall(Call):
+class _FleetCall(Call):
     """Takes the responses of WatchPrefix, and sends those of WatchFleet to the client's call."""
 
     def __init__(self, call: Call, point: str, now: Callable[[], float]) -> None:

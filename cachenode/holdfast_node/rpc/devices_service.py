@@ -17,7 +17,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Eviction
-from holdfast_node.devices.fleet_watch import FleetCall, keys_request
+from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.rights import authorize, only_observes
 from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
@@ -212,7 +212,7 @@ class DevicesService:
     async def _watch_fleet(self, request: pb.DevicesWatchFleetRequest, call: Call) -> None:
         await self._context.formed()
         self._check(call.caller, "WatchFleet", request)
-        await self._watch_prefix(keys_request(request), FleetCall(call, request.point, self._context.now))
+        await watch_fleet(request, call, self._watch_prefix, self._context.now)
 
     async def _watch(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         await self._context.formed()

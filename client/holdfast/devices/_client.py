@@ -232,6 +232,8 @@ class Devices:
             has_found |= bool(page.documents)
             for document in page.documents:
                 yield device_of(document, page.age_ms)
+        if not has_found:
+            _warn_of_patterns(chosen)
         for doubt in map(doubt_of, tally.message().doubts):
             if on_doubt is not None:
                 on_doubt(doubt)
@@ -260,6 +262,8 @@ class Devices:
         async for page in self._pages("Count", request, timeout_s):
             tally.add(page)
             age_ms = max(age_ms, page.age_ms)
+        if not tally.total:
+            _warn_of_patterns(chosen)
         return counts_of(tally.message(), age_ms, by_one=isinstance(by, str))
 
     async def delete(
@@ -304,6 +308,13 @@ class Devices:
 
     async def _call(self, method: str, request: Any, timeout_s: float | None) -> Any:
         return await self._service.call(method, self._completed(request), self._client._timeout(timeout_s))
+
+
+def _warn_of_patterns(chosen: pb.DeviceSelection) -> None:
+    """For a selection that has found nobody. It cannot be refused, because a name may have a *."""
+    for given in (chosen.prefix, *chosen.labels.values()):
+        if "*" in given:
+            log.warning("no device is found. %r is no pattern: its * stands for itself", given)
 
 
 def _json(given: object, section: str) -> str:

@@ -38,6 +38,13 @@ def test_a_misspelled_field_does_not_find_nobody_in_silence(client, caplog):
     assert "8 devices left out without this field" in caplog.text
 
 
+def test_a_pattern_does_not_find_nobody_in_silence(client, caplog):
+    """In the prefix or a label."""
+    assert not [*client.devices.list("a*")]
+    assert not client.devices.count(labels={"site": "os*"})
+    assert caplog.text.count("is no pattern") == 2
+
+
 def test_a_page_fits_a_response_however_its_documents_grow(client, monkeypatch):
     """With its fields, a document of 10 KB can have 500 KB. gRPC's clients take 4 MiB."""
     sizes, call = [], FakeDevices.call
