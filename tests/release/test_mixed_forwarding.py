@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import grpc
 import holdfast
 import pytest
+from holdfast.devices._remote import RemoteDevices
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import cache_pb2_grpc, devices_pb2, devices_pb2_grpc, placement_pb2
 
@@ -161,9 +162,10 @@ def test_device_calls_are_forwarded(route: Route) -> None:
     assert call("Devices.Delete", devices_pb2.DevicesDeleteRequest(**lamp), ADMIN).deleted
 
 
-def test_no_node_ignores_a_condition(mixed: Any) -> None:
+def test_no_node_ignores_a_condition(mixed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The release refuses the method, so the SDK asks today's node, which examines the documents itself."""
     cluster, _ = mixed
+    monkeypatch.setattr(RemoteDevices, "_leader", lambda *_: OLD)  # the node that is asked first
     endpoints, tls = cluster.endpoints, cluster.nodes[NEW].tls
     with holdfast.connect_blocking(endpoints, namespace=LAMPS, tls=tls, timeout_s=WITHIN_S) as client:
         with client.devices.watch_fleet("found-") as watch:

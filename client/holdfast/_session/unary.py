@@ -51,7 +51,7 @@ async def call(
     """
     session.check_usable()
     clock, doubt_began = asyncio.get_running_loop().time, 0.0
-    deadline = clock() + timeout_s
+    deadline, lacking = clock() + timeout_s, set[str]()
     await session.wait_for_cluster(timeout_s)
 
     async def send(address: str, left_s: float) -> bytes:
@@ -63,6 +63,10 @@ async def call(
             return await session.channels.call(address, method, data, limit_s)
         except (aio.AioRpcError, asyncio.CancelledError) as problem:
             failure = failure_of(session, address, problem)
+        if failure.field == "method":
+            lacking.add(address)
+            if lacking.issuperset(addresses(session, node)):  # waiting would not help
+                raise error(Reason.INVALID, failure.message, field="method")
         if failure.outcome is Outcome.UNKNOWN:
             doubt_began = doubt_began or began
         raise failure
@@ -90,11 +94,11 @@ def failure_of(session: Session, address: str, problem: BaseException) -> Holdfa
     task = asyncio.current_task()
     if isinstance(problem, asyncio.CancelledError) and task is not None and task.cancelling():
         raise problem
-    if refusal := refusal_of(problem):
-        return refusal
     if isinstance(problem, aio.AioRpcError) and problem.code() is StatusCode.UNIMPLEMENTED:
         message = f"{address} runs an earlier release, which lacks this method: upgrade the cluster"
         return error(Reason.STOPPED, message, outcome=Outcome.REFUSED, field="method")  # another may have it
+    if refusal := refusal_of(problem):
+        return refusal
     session.refresh_map()
     for node, known in session.router.nodes().items():
         if known == address and node not in session.router.ready:

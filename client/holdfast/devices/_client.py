@@ -30,6 +30,7 @@ from holdfast.devices._results import (
     doubt_of,
     updated_of,
 )
+from holdfast.errors import InvalidError
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
@@ -222,9 +223,7 @@ class Devices:
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
         if not (on_doubt is None or callable(on_doubt)):
             raise wrong_type("on_doubt", "a function", on_doubt)
-        request: Any = pb.DevicesFindRequest(selection=chosen)
-        if not chosen.where:  # older nodes have only List
-            request = pb.DevicesListRequest(**{field.name: value for field, value in chosen.ListFields()})
+        request: Any = pb.DevicesFindRequest(selection=chosen) if chosen.where else _list_request(chosen)
         request.limit, request.with_fields, tally = listing.PAGE_MAX, flag(stamps, "stamps"), Tally()
         has_found = False
         async for page in self._pages("Find" if chosen.where else "List", request, timeout_s):
@@ -259,9 +258,15 @@ class Devices:
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
         request = pb.DevicesCountRequest(selection=chosen, by=texts_of(by, "by"), paged=True)
         tally, age_ms = Tally(), 0
-        async for page in self._pages("Count", request, timeout_s):
-            tally.add(page)
-            age_ms = max(age_ms, page.age_ms)
+        try:
+            async for page in self._pages("Count", request, timeout_s):
+                tally.add(page)
+                age_ms = max(age_ms, page.age_ms)
+        except InvalidError as problem:
+            if problem.field != "method" or request.by or chosen.where:
+                raise
+            pages = self._pages("List", _list_request(chosen), timeout_s)
+            tally.total = sum([len(page.documents) async for page in pages])
         if not tally.total:
             _warn_of_patterns(chosen)
         return counts_of(tally.message(), age_ms, by_one=isinstance(by, str))
@@ -308,6 +313,12 @@ class Devices:
 
     async def _call(self, method: str, request: Any, timeout_s: float | None) -> Any:
         return await self._service.call(method, self._completed(request), self._client._timeout(timeout_s))
+
+
+def _list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
+    """For a selection without `where`. Nodes of earlier releases have neither Find nor Count."""
+    fields: Any = {field.name: value for field, value in chosen.ListFields()}
+    return pb.DevicesListRequest(**fields, limit=listing.PAGE_MAX)
 
 
 def _warn_of_patterns(chosen: pb.DeviceSelection) -> None:

@@ -3,6 +3,7 @@
 import holdfast
 import pytest
 from holdfast.devices._fake import FakeDevices
+from holdfast.errors import Reason, error
 from holdfast.testing import FakeBlockingClient
 
 FIRMWARE = {"a": "1.1", "b": "1.1", "c": "1.10", "d": 1, "e": 1.0, "f": True, "g": ["1.1"], "h": None}
@@ -134,3 +135,19 @@ def test_a_watch_resumes_after_each_single_change(client):
     client.compact()
     with pytest.raises(holdfast.HoldfastError, match="COMPACTED"):
         client.devices.watch_fleet(since=first)
+
+
+def test_nodes_without_count_are_asked_for_a_listing(client, monkeypatch):
+    """So `device list --count` works with an earlier release. Conditions and groups do not."""
+    call = FakeDevices.call
+
+    async def of_earlier_release(self, method, *arguments):
+        if method in ("Find", "Count"):
+            raise error(Reason.INVALID, "no such method", field="method")
+        return await call(self, method, *arguments)
+
+    monkeypatch.setattr(FakeDevices, "call", of_earlier_release)
+    assert [client.devices.count(prefix, differs=True).total for prefix in ("", "a", "x")] == [8, 1, 0]
+    for given in ({"by": "desired/on"}, {"where": "desired/on=true"}):
+        with pytest.raises(holdfast.InvalidError, match="no such method"):
+            client.devices.count(**given)
