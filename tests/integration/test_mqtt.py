@@ -207,6 +207,21 @@ def test_a_rollout_starts_the_deadline_only_of_devices_that_got_its_change(clust
         assert (devices.get("wave-off").unfetched, devices.get("wave-off").version) == (False, 2)
 
 
+def test_an_undo_reaches_a_device_that_never_reported_the_value(cluster, broker, devices, tmp_path):
+    """Though `desired` then agrees with its old report. A `get` is no proof that it has gone back."""
+    (file := tmp_path / "hung.json").write_text('{"state": {"desired": {"a": 0}, "reported": {"a": 0}}}')
+    cluster.run(f"device import {file} -n fleet")  # so that its `get` is its first contact
+    with Device(broker, "hung") as device:
+        cluster.run("rollout start hung a=1 -n fleet --device hung")
+        device.next("update/delta")
+        eventually(lambda: not devices.get("hung").unfetched, "the delta counts as fetched")
+        cluster.run("rollout undo hung -n fleet")
+        assert device.next("update/delta")["state"] == {"a": 0}
+        assert device.ask("get")["state"]["delta"] == devices.get("hung").delta == {"a": 0}
+        device.report("1", {"a": 0})
+        assert devices.get("hung").delta == {}
+
+
 def test_a_persistent_session_does_not_count_as_connected(cluster, broker, devices):
     """The broker would take the delta. The device gets it when it returns, though it asks for nothing."""
     with Device(broker, "away", is_persistent=True) as device:

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 from holdfast_worker import store
-from holdfast_worker.mqtt.topics import KIND, Settings
+from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND, Settings
 from holdfast_worker.records import Job
 from holdfast_worker.store import Jobs
 
@@ -58,7 +58,7 @@ async def create(
 async def _check_is_alone(jobs: Jobs, job: Job) -> None:
     """Two bridges on the same topics would both answer, each from its own documents."""
     for other in (entry.job for entry in await jobs.entries() if entry.job.path != job.path):
-        place = other.kind, other.destination, other.settings.get("prefix")
+        place = other.kind, other.destination, other.settings.get("prefix", DEFAULT_PREFIX)
         if place == (KIND, job.destination, job.settings["prefix"]):
             advice = f"give another --prefix, or run `holdfast job delete {other.path}`"
             raise CommandError(f"job {other.path} serves these topics at that broker: {advice}", EXIT_REFUSED)

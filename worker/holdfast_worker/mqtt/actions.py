@@ -10,6 +10,7 @@ import asyncio
 import logging
 import math
 import secrets
+from contextlib import suppress
 from typing import Any, Final
 
 from holdfast._shared import retry
@@ -80,10 +81,13 @@ class Actions:
 
     async def _get(self, address: Address, _request: Request, _request_id: str) -> Json:
         document = await self._existing(address, fetch=True)
-        if document.heard_ms < now_ms() - HEARD_EVERY_MS:  # a sync counts as contact
-            await self._call(
-                "Sync", pb.DevicesSyncRequest(device=address.device, since=document.desired.point)
+        if document.heard_ms < now_ms() - HEARD_EVERY_MS:
+            # An empty report counts as contact. A sync would also say that the device has applied all.
+            contact = pb.DevicesUpdateRequest(
+                device=address.device, reported="{}", if_version=document.version
             )
+            with suppress(HoldfastError):  # a mirror or a full cluster still sends the settings
+                await self._call("Update", contact)
         return shadows.whole(document)
 
     async def _update(self, address: Address, request: Request, request_id: str) -> Json:

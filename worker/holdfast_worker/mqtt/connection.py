@@ -35,6 +35,8 @@ SESSION_S: Final = 24 * 3600
 """How long the broker keeps requests for a bridge that is down."""
 UNACKNOWLEDGED_MAX: Final = 4000
 """In each direction."""
+BACKLOG_MAX, BACKLOG_BYTES_MAX = 1000, 8 << 20
+"""Of messages that wait to be sent, and of all that the broker has not taken."""
 IDLE_MAX: Final = 10
 """With fewer unacknowledged messages, those of `publish_if_idle` are sent."""
 TURN_S: Final = 0.002
@@ -63,6 +65,7 @@ class Message:
 
 class _Sent(NamedTuple):
     topic: str
+    bytes: int
     at: float
     taken: asyncio.Future[bool] | None
 
@@ -88,7 +91,7 @@ class Connection:
         self._unsent: deque[tuple[str, bytes, asyncio.Future[bool]]] = deque()
         self._optional: deque[tuple[str, bytes]] = deque(maxlen=UNACKNOWLEDGED_MAX)
         self._sent: dict[int, _Sent] = {}
-        self._sent_max, self._bytes_max = 0, PACKET_BYTES_MAX
+        self._sent_max, self._bytes_max, self._backlog_bytes = 0, PACKET_BYTES_MAX, 0
 
     # ---- start and end: they raise RetryError ----
 
@@ -237,9 +240,9 @@ class Connection:
     # ---- sending ----
 
     @property
-    def backlog(self) -> int:
-        """How many messages wait to be sent."""
-        return len(self._unsent)
+    def is_backlogged(self) -> bool:
+        """Whether those who can should wait for their last message before they publish more."""
+        return len(self._unsent) > BACKLOG_MAX or self._backlog_bytes > BACKLOG_BYTES_MAX
 
     def publish(self, topic: str, payload: bytes) -> asyncio.Future[bool]:
         """Sends with QoS 1, in the order of the calls.
@@ -252,6 +255,7 @@ class Connection:
             taken.set_result(False)
         else:
             self._unsent.append((topic, payload, taken))
+            self._backlog_bytes += len(payload)
             self._send()
         return taken
 
@@ -269,10 +273,12 @@ class Connection:
             self._send_one(*self._optional.popleft(), None)
 
     def _send_one(self, topic: str, payload: bytes, taken: asyncio.Future[bool] | None) -> None:
-        self._sent[self._paho.publish(topic, payload, qos=1).mid] = _Sent(topic, self._loop.time(), taken)
+        number = self._paho.publish(topic, payload, qos=1).mid
+        self._sent[number] = _Sent(topic, len(payload) if taken else 0, self._loop.time(), taken)
 
     def _on_publish(self, _client: object, _data: object, number: int, code: Any, _more: object) -> None:
-        topic, _, taken = self._sent.pop(number)
+        topic, size, _, taken = self._sent.pop(number)
+        self._backlog_bytes -= size
         if code.is_failure:
             self._fail(f"refuses a message to {topic[:200]}: {code}. Check the rights of the bridge's user")
             return

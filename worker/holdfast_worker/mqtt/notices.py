@@ -32,8 +32,6 @@ from holdfast_worker.mqtt.connection import Connection
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.topics import Settings
 
-BACKLOG_MAX: Final = 1000
-"""Of messages that the broker has not taken. Beyond it the watch waits."""
 REQUESTS_KEPT: Final = 20_000
 READS_AT_ONCE: Final = 16
 PAGE_S: Final = 60.0
@@ -109,7 +107,7 @@ class Notices:
                         if problem.reason is not Reason.WRONG_TYPE:  # which is another kind of key
                             self._has_gap.set()
                     else:
-                        if last and self._connection.backlog > BACKLOG_MAX:
+                        if last and self._connection.is_backlogged:
                             await last
             except HoldfastError as problem:
                 if problem.reason is not Reason.COMPACTED:

@@ -29,6 +29,10 @@ PATIENCE_S: Final = 45.0
 """With a cluster that does not answer. A document recognizes a repeat for a minute."""
 LEVEL_CHARS_MAX: Final = 4000
 """No name has a longer spelling. The topic of an answer to more might exceed the limit of MQTT."""
+ALONE_S: Final = 15.0
+"""Two bridges with one user may share a session, which they take from each other within this time. So long, a
+request with another prefix is left for the other one.
+"""
 NOT_FOUND: Final = 404
 
 
@@ -55,6 +59,7 @@ class Requests:
     ) -> None:
         self._run, self._settings, self._connection, self._actions = run, settings, connection, actions
         self._tasks, self._now = tasks, asyncio.get_running_loop().time
+        self._alone_at = self._now() + ALONE_S
         self._lines: dict[str, _Line] = {}
         self._count = self._bytes = self._rejected = 0
         self._last_rejected: tuple[Address, Rejected] | None = None
@@ -77,7 +82,9 @@ class Requests:
         if not self.has_received.done():
             self.has_received.set_result(None)
         address = self._settings.address_of(message.topic)
-        if (
+        if address is None and self._now() < self._alone_at:
+            self._tasks.create_task(self._drop_when_alone(message))
+        elif (
             address is None
             or address.level == NOBODY
             or len(address.level + (address.shadow or "")) > LEVEL_CHARS_MAX
@@ -90,6 +97,11 @@ class Requests:
             self._turn_away(message, address, Rejected(429, "Too Many Requests", "the bridge is overloaded"))
         else:
             self._enter(_Waiting(message, address, self._now() + PATIENCE_S))
+
+    async def _drop_when_alone(self, message: Message) -> None:
+        message.payload = b""
+        await asyncio.sleep(self._alone_at - self._now())
+        self._connection.acknowledge(message)
 
     def _enter(self, waiting: _Waiting) -> None:
         if (level := waiting.address.level) not in self._lines:

@@ -20,6 +20,8 @@ SECTIONS: Final = ("desired", "reported")
 TIMESTAMPS: Final = (1e9, 1e16)
 """Unix times, in seconds or finer. A lower number is an uptime or an unset clock, which start again."""
 TOO_LARGE: Final = "The payload exceeds the maximum size allowed"
+TOO_DEEP: Final = f"JSON contains too many levels of nesting; maximum is {patches.LEVELS_MAX - 2}"
+"""A section is two levels down in its payload."""
 _TOKEN: Final = re.compile(rb'"clientToken"\s{0,8}:\s{0,8}"([ !#-\[\]-~]{1,64})"')
 
 
@@ -97,6 +99,7 @@ def _deletion_of(payload: bytes) -> Json:
 
 
 def _body_of(payload: bytes, *, is_optional: bool) -> Json:
+    payload = payload.removesuffix(b"\0")  # firmware in C may send the end of its string
     if is_optional and not payload.strip():
         return {}
     try:
@@ -104,7 +107,8 @@ def _body_of(payload: bytes, *, is_optional: bool) -> Json:
     except UnicodeDecodeError:
         raise Rejected(415, "Unsupported documented encoding; supported encoding is UTF-8") from None
     except InvalidError as problem:
-        raise Rejected(400, "Invalid JSON", problem.message) from None
+        is_deep = problem.message.endswith(f" {patches.LEVELS_MAX} levels")
+        raise Rejected(400, TOO_DEEP if is_deep else "Invalid JSON", problem.message) from None
 
 
 def _state_of(body: Json) -> dict[str, Json | None]:

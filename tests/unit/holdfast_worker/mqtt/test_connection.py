@@ -50,9 +50,20 @@ def test_answers_to_a_flood_hold_up_no_delta():
             for _ in range(100):
                 link.publish_if_idle("rejected", b"")
             link.publish("delta", b"")
-            assert link.backlog == 0
             while b"delta" not in await published.get():
                 pass
+
+    asyncio.run(scenario())
+
+
+def test_large_messages_count_as_a_backlog_too():
+    """Thousands of large documents would fill the worker's memory."""
+
+    async def scenario():
+        link = connection.Connection(Broker("127.0.0.1", 1), "bridge")  # it is never opened
+        for _ in range(100):
+            link.publish("documents", bytes(100_000))
+        assert link.is_backlogged
 
     asyncio.run(scenario())
 

@@ -72,6 +72,20 @@ def test_the_delta_comes_before_the_answer_even_if_the_watch_is_behind(monkeypat
     asyncio.run(scenario())
 
 
+def test_the_request_for_another_bridge_is_not_dropped():
+    """That one has the same user, and will take the session back."""
+
+    async def scenario():
+        async with asyncio.TaskGroup() as tasks:
+            lines = requests.Requests(None, Settings(), recorder := Recorder(), None, tasks)
+            lines.receive(Message("other/d/shadow/update", b"{}", 1))
+            assert recorder.events == []
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+
+    asyncio.run(scenario())
+
+
 def test_a_worker_that_froze_before_its_write_does_not_make_it(monkeypatch):
     """Its lease ends just after it has looked, and its successor stores a later report."""
 

@@ -14,7 +14,12 @@ from holdfast_worker.mqtt import shadows
         (b'{"state": {"reported": {"a": NaN}}}', 400, "Invalid JSON"),
         (b'{"state": {"reported": {"a": 1, "a": 2}}}', 400, "Invalid JSON"),
         (b'{"clientToken": "\\ud800"}', 400, "Invalid JSON"),
-        (b'{"a":' * 20_000, 400, "Invalid JSON"),
+        (b'{"a":' * 20_000, 400, "too many levels"),
+        (
+            b'{"state": {"reported":' + b'{"a":' * 31 + b"1" + b"}" * 33,
+            400,
+            "levels of nesting; maximum is 30",
+        ),
         (b'{"version": ' + b"9" * 5000 + b"}", 400, "Invalid JSON"),
         ('{"state": {}}'.encode("utf-16"), 415, "Unsupported"),
         (b'{"reported": {}}', 400, "Missing required node: state"),
@@ -35,8 +40,9 @@ def test_a_bad_update_gets_the_rejection_of_aws(payload, code, message):
     assert raised.value.body["code"] == code
 
 
-def test_what_aws_accepts_is_accepted():
-    """A deletion with any content, a state of null, and an uptime as timestamp, which must order nothing."""
+def test_habits_of_firmware_are_accepted():
+    """The end of a C string, a deletion with any content, a state of null, and an uptime as timestamp."""
+    assert shadows.request_of("get", b'{"clientToken": "t"}\0').token == "t"
     assert shadows.request_of("delete", b"now").token is None
     assert shadows.request_of("delete", b'{"clientToken": "t", "version": "x"}').token == "t"
     assert shadows.request_of("update", b'{"state": null}').state == {"desired": None, "reported": None}
