@@ -22,7 +22,7 @@ QUIET_S: Final = 1.0
 SLICE_BYTES: Final = 16 * limits.KIB
 """Other work runs after so many bytes of events."""
 RESPONSE_BYTES: Final = limits.MIB
-_WRONG_POINT: Final = "must be `point` of an earlier watch of this fleet, with the same namespace and prefix"
+_WRONG_POINT: Final = "must be `point` of an earlier watch of this fleet: same cluster, namespace and prefix"
 _COMPACTED: Final = (
     "the changes to send are no longer kept, or the namespace was replaced, restored or promoted: start a"
     " watch without a point, and then list the devices"

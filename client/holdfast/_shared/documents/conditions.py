@@ -235,8 +235,8 @@ class Condition:
             may_differ = type(value) is float and self._word != str(self._value)
             is_clear = not may_differ or self._as_version(str(value)) in (None, verdict)
             return verdict, CLEAR if is_clear else AMBIGUOUS
-        if type(value) is int:
-            value = str(value)  # 2 is a version. The number 1.1 is none, because it may have been 1.10.
+        if type(value) is int or (type(value) is float and value.is_integer()):
+            value = str(int(value))  # 2 is a version. The number 1.1 is none, because it may have been 1.10.
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
             return False, INCOMPARABLE
         if (as_version := self._as_version(value)) is not None:

@@ -47,7 +47,7 @@ def test_texts_have_the_order_of_their_kind(ascending):
         ("=1.2", "1.2-rc1", NO), ('="1"', 1, NEARLY), ("=007", 7, NEARLY), ('="true"', True, NEARLY),
         ("=eco", "ECO ", NEARLY), ("=é", "e\u0301", NEARLY), (' in ["1.2"]', 1.2, NEARLY),
         ('="1.*"', "1.3", NEARLY), ("=1.x", "1.3", NEARLY), ("=%co", "eco", NEARLY), ("=1.x", "2.1", NO),
-        ('="a*"', "a*", YES), ("=none", "none", YES),
+        ('="a*"', "a*", YES), ("=none", "none", YES), ("<1.2.3", 1.0, YES), ('<"1.2"', 2.0, NO),
     ],
 )  # fmt: skip
 def test_verdicts(condition, value, verdict):
