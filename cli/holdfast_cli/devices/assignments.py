@@ -17,7 +17,6 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
 from holdfast_cli.data.json_document import JsonError, read_json
-from holdfast_cli.files.problems import cause_of
 
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _OPERATIONS = ("add", "remove", "replace", "move", "copy", "test")
@@ -101,10 +100,9 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
             note(f"warning: {path} gets the text {text[:60]!r}, as it is not JSON such as true, 1.5 or [1,2]")
         return text
     try:
-        json.loads(text)
-    except (ValueError, RecursionError) as problem:
-        cause = cause_of(problem) if isinstance(problem, json.JSONDecodeError) else problem
-        raise click.UsageError(f"{path}: is not JSON ({cause}); put text in double quotes") from None
+        read_json(text)
+    except JsonError as problem:
+        raise click.UsageError(f"{path}: {problem}; put text in double quotes") from None
     nested = "".join(f"{{{json.dumps(name)}:" for name in names) + text + "}" * len(names)
     value = patches.at(_parsed(nested, section), names)  # nested, so that errors have the whole path
     if is_number and text not in {str(value), f"{Decimal(str(value)):f}"}:  # a version or a serial number?

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, NoReturn
 
+from holdfast._shared.distribution import install_command
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.schema.cost import STEPS_MAX, Survey, steps_for
 from holdfast._shared.documents.schema.keywords import Location, check_keywords, draft_of
@@ -25,10 +26,11 @@ Pause = Callable[[], Awaitable[None]]
 MIB: Final = 1 << 20
 PATTERN_SIZES: Final = (4 << 10, 16 << 10, 128 << 10, MIB, 3 * MIB, 10 * MIB)
 """A compiled pattern counts as the first of these that it fits into. Each MiB takes about 10 ms."""
-NEW_PATTERNS_BYTES_MAX, STORED_PATTERNS_BYTES_MAX = 64 * MIB, 256 * MIB
-"""They bound the memory. Earlier releases had no limit."""
+PATTERNS_BYTES_MAX: Final = 64 * MIB
 NAME_PATTERNS_BYTES_MAX: Final = 24 * MIB
 """Of patternProperties, which the library compiles all at once."""
+STORED_FACTOR: Final = 4
+"""A stored schema may have so many times these sizes, because earlier releases had no limit."""
 SLOW_STEPS: Final = 100_000
 """About 1 ms."""
 _WIDE_CLASS: Final = re.compile(r"\\[pPSWDuUx]|-[^\x00-\x7f]|\[\^")
@@ -38,9 +40,9 @@ _REPLACE: Final = ". This is the stored schema: replace it with `holdfast device
 
 def _library() -> Any:
     try:
-        import jsonschema_rs  # only nodes are sure to have it
+        import jsonschema_rs  # the SDK alone does not bring it
     except ImportError:
-        raise invalid("schema", "needs a package here: pip install jsonschema-rs") from None
+        raise invalid("schema", f"needs the package jsonschema-rs here: {install_command('cli')}") from None
     return jsonschema_rs
 
 
@@ -144,10 +146,10 @@ class _Rules:
             for location, part in self.survey.parts.values()
             if isinstance(part.get("pattern"), str)
         }
-        yield from self._compile_patterns(self.survey.name_patterns, NAME_PATTERNS_BYTES_MAX)
+        factor = 1 if is_new else STORED_FACTOR
+        yield from self._compile_patterns(self.survey.name_patterns, factor * NAME_PATTERNS_BYTES_MAX)
         yield from self._compile_patterns(
-            [(location, pattern) for pattern, location in of_values.items()],
-            NEW_PATTERNS_BYTES_MAX if is_new else STORED_PATTERNS_BYTES_MAX,
+            [(location, pattern) for pattern, location in of_values.items()], factor * PATTERNS_BYTES_MAX
         )
         matchers = {pattern: self._measures[pattern][0] for pattern in of_values}
         self._measures.clear()

@@ -11,7 +11,7 @@ from holdfast._shared.documents import schema
 
 DRAFT_4 = {"$schema": "http://json-schema.org/draft-04/schema#"}
 DRAFT_7 = {"$schema": "http://json-schema.org/draft-07/schema#"}
-HEAVY_NAMES = {"patternProperties": {rf"\p{{L}}{{{n}}}": {} for n in range(30, 60)}}
+HEAVY_NAMES = {"patternProperties": {rf"\p{{L}}{{{n}}}": {} for n in range(30, 70)}}
 
 
 async def pause():
@@ -164,7 +164,7 @@ def test_a_stored_schema_is_compiled_between_other_work():
 
 def test_a_stored_schema_that_cannot_be_compiled_in_short_steps_must_be_replaced():
     """The library compiles all patternProperties in one call."""
-    with pytest.raises(InvalidError, match=r"pass 24 MiB.*holdfast device schema"):
+    with pytest.raises(InvalidError, match=r"pass 96 MiB.*holdfast device schema"):
         schema.check(json.dumps(HEAVY_NAMES), {"a": 1})
 
 
