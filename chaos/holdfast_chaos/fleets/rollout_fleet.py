@@ -36,6 +36,7 @@ class Fleet:
     """A device that has the bad value never reports it.
 
     Attributes:
+        awake: while it is clear, all syncs wait.
         written: the selected devices whose desired section has been written, in that order.
         writes: how often that has happened.
     """
@@ -50,6 +51,8 @@ class Fleet:
         self._revisions: dict[str, int] = {}
         self._points: dict[str, str] = {}
         self._woken: asyncio.Queue[str] = asyncio.Queue()
+        self.awake = asyncio.Event()
+        self.awake.set()
         self._syncing: set[str] = set()
         self._marks = self.writes = 0
         self.written: dict[str, None] = {}
@@ -137,6 +140,7 @@ class Fleet:
     async def _serve(self) -> None:
         while is_wanted():
             name = await self._woken.get()
+            await self.awake.wait()
             while name in self._syncing:  # noqa: ASYNC110 - too rare to need a lock for each device
                 await asyncio.sleep(0.05)
             self._syncing.add(name)

@@ -16,8 +16,10 @@ from holdfast_chaos.fleets.rollout_judge import BAD, CANARY_PERCENT, GOOD, Kill,
 from holdfast_chaos.fleets.stage import STALL_S_MAX, Programs, Stage, patiently, restart, staged, until
 from holdfast_chaos.workloads.tasks import now_ms
 
-DEADLINE_S: Final = 12
-"""For the devices of the bad rollout. It outlasts a takeover, so the next worker must still wait."""
+DEADLINE_S: Final = 3
+"""For the devices of the bad rollout."""
+TAKEOVER_S: Final = 1.5
+"""So long a worker that has taken the bad rollout over can act before the run goes on."""
 KILL_S: Final = 2
 """The rate of the good rollout leaves at least so much time for each kill."""
 BY_HAND: Final = 1_000_000_000
@@ -51,13 +53,21 @@ class _Steps:
         self._client = stage.client
 
     async def bad(self) -> None:
-        """Its worker and the leading node are killed during the canary."""
+        """Its worker and the leading node are killed twice: as the canary is written, and when it waits.
+
+        The devices sleep meanwhile. Otherwise they would have failed before the next worker has to decide.
+        """
         seen = self._seen.bad
         fleet = await self._fleet("bad", self._options.bad, seen)
         async with fleet.running():
+            fleet.awake.clear()
             await self._start("bad", BAD, "--deadline", f"{DEADLINE_S}s")
             await until(fleet.written.__len__, 1, "devices with the bad value")
-            await self._kill_both("bad")
+            for _ in range(2):
+                await self._kill_both("bad")
+                await self._stage.holder("bad")
+                await asyncio.sleep(TAKEOVER_S)
+            fleet.awake.set()
             await self._rest("bad", seen)
             await fleet.settle()
             if seen.states == ["aborted"]:

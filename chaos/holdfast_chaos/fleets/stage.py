@@ -60,14 +60,13 @@ class Stage(NamedTuple):
     async def holder(self, job: str) -> WorkerProcess | None:
         """The worker that runs a job, as soon as there is one. None: the job is done."""
         async with asyncio.timeout(STALL_S_MAX):
-            while entry := await patiently(lambda: Jobs(self.client).get(NAMESPACE, job)):
-                for worker in self.workers:
-                    if entry.holder.endswith(f":{worker.pid}"):
+            while True:
+                # The client may not know the namespace of jobs yet, and then finds no job.
+                if entry := await patiently(lambda: Jobs(self.client).get(NAMESPACE, job)):
+                    holding = (each for each in self.workers if entry.holder.endswith(f":{each.pid}"))
+                    if (worker := next(holding, None)) or entry.phase == "done":
                         return worker
-                if entry.phase == "done":
-                    break
                 await asyncio.sleep(0.2)
-        return None
 
     async def leader(self) -> NodeProcess:
         """The node that leads most shards."""
