@@ -167,6 +167,8 @@ class _ValueReader:
             yield bad_row(self._line, RowError("the file ends inside this row: it is cut off"))
         elif self._depth > 0 or self._page_head:
             yield bad_row(self._line, RowError("the array has no end: the file is cut off"))
+        elif self._depth < 0 and self._page is not None:  # `load` has always taken the rest of an array
+            yield bad_row(self._line, RowError("the array has no beginning: the file is cut off"))
 
     def _leave_row(self, mistake: int) -> int:
         """Where to read on. In indented JSON, objects that stand further right are parts of this row."""

@@ -40,7 +40,7 @@ _MARKS = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 _NO_TEXT = (
-    (b"PK\x03\x04", "a zip archive or a workbook (.xlsx, .ods): save the sheet as CSV UTF-8"),
+    (b"PK\x03\x04", "a zip archive or a workbook (.xlsx, .ods): save the sheet as CSV UTF-8, or unpack it"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook (.xls): save the sheet as CSV UTF-8"),
     (b"%PDF", "a PDF document"),
     (b"SQLite format 3\0", "an SQLite database: export the table as CSV"),
@@ -51,6 +51,7 @@ _NO_TEXT = (
 )
 _MAGIC_BYTES_MIN = 4  # of the mark of UTF-32, and of what arrives at once from the slowest pipe
 _HEAD_BYTES = 64
+_TAR_MARK_AT = 257
 _BLOCK_BYTES = 64 << 10
 # Text has hardly any of these. UTF-16 without a mark has one in each letter.
 _CONTROLS = bytes(range(9)) + bytes(range(14, 27))
@@ -255,6 +256,8 @@ def _has_line(data: bytes) -> bool:
 
 def _encoding_of(head: bytes, chosen: str) -> str:
     """The encoding of a file that starts with these bytes. Raises TextFileError if it is not text."""
+    if head.startswith((b"ustar\0", b"ustar  \0"), _TAR_MARK_AT):
+        raise TextFileError("the file is a tar archive: unpack it first")
     head = head[:_HEAD_BYTES]
     for magic, description in _NO_TEXT:
         if head.startswith(magic):

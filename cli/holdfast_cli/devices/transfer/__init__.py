@@ -1,7 +1,8 @@
 """`holdfast device import` and `export`.
 
 `sources.py` opens files and folders. `formats.py` and `spreadsheets.py` turn their content into entries,
-`staging.py` checks and keeps all of them, and only then `importing.py` writes. `exporting.py` is the reverse.
+with the help of `times.py` and `cells.py`. `staging.py` checks and keeps all of them, and only then
+`importing.py` writes. `exporting.py` is the reverse.
 """
 
 from __future__ import annotations

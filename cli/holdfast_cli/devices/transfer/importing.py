@@ -17,7 +17,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import methods, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import may_pass
 from holdfast.client import Client
@@ -65,6 +65,7 @@ class Import:
     def __init__(self, options: Options, namespace: str, *, overwrite: bool, dry_run: bool) -> None:
         self._options, self._namespace = options, namespace
         self._overwrite, self._dry_run = overwrite, dry_run
+        self._timeout_s = options.timeout_s if "timeout_s" in options.given else PATIENCE_S
         self._sources: Sources
         self._remarks: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
@@ -83,9 +84,8 @@ class Import:
                     self._write(staging)
                 self._summarize(staging, time.monotonic() - began)
         except sqlite3.Error as problem:
-            raise CommandError(
-                f"cannot keep the devices in a temporary file: {problem}. Set TMPDIR"
-            ) from None
+            text = f"cannot keep the devices in a temporary file: {problem}. Set TMPDIR to a folder with room"
+            raise CommandError(f"{text}\nNothing was imported") from None
 
     def _remark(self, text: str) -> None:
         if text not in self._remarks and len(self._remarks) >= REMARKS_MAX:
@@ -138,14 +138,15 @@ class Import:
     # ---- writing ----
 
     def _write(self, staging: Staging) -> None:
-        total = staging.forms.total()
+        total, names = staging.forms.total(), staging.outer_names()
+        ask_cluster(self._options, self._namespace, None, lambda client: self._try(client, names))
         try:
             with LoadProgress(total, self._counts.total, "importing", "devices") as progress:
                 failures = ask_cluster(
                     self._options, self._namespace, None, lambda client: self._send(client, staging, progress)
                 )
         except InterruptedCommandError:
-            text = f"interrupted after {self._counts.total()} of {total} devices. Run it again to go on"
+            text = f"interrupted after at least {self._counts.total()} of {total} devices. Run it again"
             raise InterruptedCommandError(text, EXIT_ERROR if self._dry_run else EXIT_UNKNOWN) from None
         if not failures:
             return
@@ -161,12 +162,22 @@ class Import:
             f"{where}: {cause}\n{done}. When the cause is gone, run it again to go on", code, cause
         )
 
+    async def _try(self, client: Client, outer_names: set[str]) -> None:
+        """A right to a prefix that covers the outer names covers all, so it stops no import midway."""
+        for name in sorted(outer_names):
+            request = pb.DevicesImportRequest(device=name, dry_run=True)
+            try:
+                await client.devices._call("Import", request, self._timeout_s)
+            except HoldfastError as problem:
+                if problem.field in ("method", "document"):  # of an earlier release, or of a node beside one
+                    raise methods.unfinished_upgrade("device import") from None
+                raise
+
     async def _send(
         self, client: Client, staging: Staging, progress: LoadProgress
     ) -> list[tuple[str, HoldfastError]]:
         """Sends until the first failure, and waits for the calls in flight. Returns the failures."""
         failures: list[tuple[str, HoldfastError]] = []
-        timeout_s = self._options.timeout_s if "timeout_s" in self._options.given else PATIENCE_S
         has_ended = asyncio.Event()
         calls = size = 0
 
@@ -175,7 +186,7 @@ class Import:
             request.overwrite, request.dry_run = self._overwrite, self._dry_run
             request.request_id = secrets.token_urlsafe(6)
             try:
-                outcome = _OUTCOMES[(await client.devices._call("Import", request, timeout_s)).result]
+                outcome = _OUTCOMES[(await client.devices._call("Import", request, self._timeout_s)).result]
             except HoldfastError as problem:
                 failures.append((f"{place}: device {shown(request.device)}", problem))
             else:
@@ -215,9 +226,11 @@ class Import:
             rows = (_preview(request) for _, request in islice(staging, SHOWN))
             print_table(("DEVICE", "VERSION", "DESIRED", "REPORTED", "LABELS"), rows)
         read_text = ", ".join(count_text(count, form) for form, count in staging.forms.items())
-        done = ", ".join(f"{count} {name}" for name, count in counts.items() if count) or "all are valid"
+        done = ", ".join(f"{count} {name}" for name, count in counts.items() if count)
         if not staging.forms:
             note("the input has no devices")
+        elif not self._is_online:
+            note(f"read {read_text}: all are valid. Nothing was written")
         elif self._dry_run:
             note(f"read {read_text}. An import would give: {done}. Nothing was written")
         else:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
+import statistics
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -71,6 +72,12 @@ class Staging:
         if version > first_version:
             self._database.execute("REPLACE INTO devices VALUES (?, ?, ?, ?)", row)
 
+    def outer_names(self) -> set[str]:
+        """The lowest and the highest name."""
+        # Not by the index: SQLite writes its last pages when it reads others, and a full disk must show now.
+        found = self._database.execute("SELECT min(name), max(name) FROM devices NOT INDEXED").fetchone()
+        return set(filter(None, found))
+
     def __iter__(self) -> Iterator[tuple[str, pb.DevicesImportRequest]]:
         """Each request with its place, in the order of the files."""
         for place, data in self._database.execute("SELECT place, request FROM devices ORDER BY rowid"):
@@ -109,7 +116,9 @@ class Staging:
         valid = {path: at for path, at in times.items() if type(at) is int and 0 < at < self._latest_ms}
         if len(valid) < len(times):
             self._remark("left out: times of fields that are not between 1970 and now")
-        if len(distinct := set(valid.values())) == 1 and len(valid) == len(patches.fields(values)):
-            valid = {"": distinct.pop()}  # less work for the node
+        if valid and len(valid) == len(patches.fields(values)):
+            # The usual time is given once, for the whole section: each path is work for the node.
+            usual = statistics.mode(valid.values())
+            valid = {"": usual} | {path: at for path, at in valid.items() if at != usual}
         for path, time_ms in valid.items():
             section.fields.add(path=path, time_ms=time_ms)

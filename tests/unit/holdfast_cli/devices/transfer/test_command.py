@@ -7,6 +7,7 @@ import json
 import pytest
 from holdfast.errors import Reason, error
 from holdfast_cli.devices.transfer import importing
+from holdfast_cli.devices.transfer.staging import Staging
 
 from tests.unit.holdfast_cli.console import Console
 from tests.unit.holdfast_cli.devices.transfer.test_sources import read
@@ -94,13 +95,51 @@ def test_one_bad_device_means_that_none_is_imported(console, second, cause):
     assert cause in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("failure", "cause"),
+    [
+        (error(Reason.PERMISSION_DENIED, "may not"), "may not"),
+        (error(Reason.INVALID, "has no method", field="method"), "holdfast cluster upgrade"),
+    ],
+)
+def test_a_missing_right_or_an_earlier_release_shows_before_the_first_write(console, failure, cause):
+    """Even if it would concern only one of the devices."""
+    console.fake.fail_next("devices.update", failure)
+
+    done = console.run("device", "import", "-", stdin=lines(SHADOW, SHADOW | {"thingName": "pump"}))
+
+    assert (done.exit_code, count(console)) == (3, 0)
+    assert cause in done.stderr
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["device,labels/site\nlamp,oslo\n", lines({"deviceId": "lamp", "tags": {"site": "oslo"}})],
+)
+def test_an_overwrite_leaves_the_sections_that_the_file_does_not_have(console, text):
+    """Labels do not cost a fleet its settings, and shadows do not cost it its labels."""
+    console.run("device", "import", "-", stdin=lines(SHADOW))
+
+    assert console.json("device", "import", "-", "--overwrite", stdin=text)["replaced"] == 1
+    assert console.json("device", "import", "-", "--overwrite", stdin=lines(SHADOW))["unchanged"] == 1
+    console.run("device", "import", "-", "--overwrite", stdin=lines({"thingName": "lamp", "state": {}}))
+    (lamp,) = console.json("device", "export")
+    assert (lamp["desired"], lamp["labels"]) == ({}, {"site": "oslo"})
+
+
 def test_an_import_stops_at_a_failure_of_the_cluster_and_can_go_on(console, monkeypatch):
     """It says how far it came."""
     monkeypatch.setattr(importing, "CALLS_IN_FLIGHT", 2)
     fleet = lines(*(SHADOW | {"thingName": f"lamp-{number}"} for number in range(9)))
-    console.fake.fail_next("devices.update", error(Reason.OUT_OF_SPACE, "the namespace is full"))
+    requests = Staging.__iter__
 
-    done = console.run("device", "import", "-", stdin=fleet)
+    def fill_up(staging):
+        console.fake.fail_next("devices.update", error(Reason.OUT_OF_SPACE, "the namespace is full"))
+        return requests(staging)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Staging, "__iter__", fill_up)
+        done = console.run("device", "import", "-", stdin=fleet)
 
     assert done.exit_code == 1
     assert 'line 1: device "lamp-0"' in done.stderr

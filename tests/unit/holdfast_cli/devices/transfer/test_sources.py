@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import tarfile
 
 import pytest
 from holdfast_cli.devices.transfer.entries import Entry
@@ -191,6 +192,8 @@ def test_the_features_of_a_thing_become_objects_in_both_sections(saved):
         ('{"state": {"a": eco, "b": 2}}', "text lacks its double quotes"),
         (r'{"state": {"a": "C:\data", "b": 2}}', "a backslash in text"),
         ('// saved by hand\n{"state": {}}', "JSON has no comments"),
+        (f"{json.dumps(THING)}\n]\n", "the array has no beginning"),
+        (tarfile.TarInfo("shadows/lamp.json").tobuf(), "a tar archive: unpack it"),
         ({"brightness": 80}, 'the fields ["brightness"] is no device'),
         ({"thingName": "a", "document": SHADOW}, "is no device"),
         ({"state": {"desired": [1]}}, "desired must be a JSON object"),
