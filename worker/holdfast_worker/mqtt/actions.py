@@ -47,7 +47,7 @@ class Actions:
     def __init__(self, run: Run, settings: Settings, notices: Notices) -> None:
         self._run, self._settings, self._notices = run, settings, notices
         self._now, self._turns = asyncio.get_running_loop().time, asyncio.Semaphore(AT_ONCE)
-        self._reminded: set[str] = set()
+        self._reminded: set[tuple[str, int]] = set()
         self._reminded_at = -math.inf
         self._acts = {"get": self._get, "update": self._update, "delete": self._delete, "sync": self._sync}
 
@@ -96,7 +96,7 @@ class Actions:
         if document.delta != "{}" and told is not None:
             if not (await asyncio.wait([told], timeout=NOTICE_S))[0]:
                 self._notices.publish_delta(document, request.token)
-        elif document.delta != "{}" and self._may_remind(address.device):
+        elif document.delta != "{}" and self._may_remind(address.device, document.version):
             async with self._turns:
                 await self._notices.resend(address.device, request.token, was_asked=True)
         return shadows.accepted(request.state, document.version)
@@ -179,11 +179,11 @@ class Actions:
                 raise
         return None
 
-    def _may_remind(self, device: str) -> bool:
+    def _may_remind(self, device: str, version: int) -> bool:
         if self._now() >= self._reminded_at + REMINDER_S:
             self._reminded, self._reminded_at = set(), self._now()
-        is_first = device not in self._reminded
-        self._reminded.add(device)
+        is_first = (device, version) not in self._reminded
+        self._reminded.add((device, version))
         return is_first
 
 

@@ -5,7 +5,7 @@ that a device lacks: after any gap, each device that has one gets it again.
 
 Invariants:
 - The watch is open before deltas are sent again, so no change falls between the two.
-- A document that was read is not sent after a newer one from the watch.
+- A document that was read is not sent after a newer one from the watch, or from a later read.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Notices:
         self._watch = self._open()
         self._has_gap = asyncio.Event()
         self._requests: OrderedDict[tuple[str, int], _Request] = OrderedDict()
-        self._being_read: set[str] = set()
+        self._being_read: dict[str, object] = {}  # the latest read of each device, until an event follows it
         self.is_resending = True
 
     def _open(self) -> Watch:
@@ -72,6 +72,7 @@ class Notices:
 
     async def until_watching(self) -> None:
         """Returns when each shard has accepted the watch."""
+        # A watch has no event for that.
         while not (self._watch.parts and all(part.point for part in self._watch.parts)):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
@@ -132,7 +133,7 @@ class Notices:
             return await self.resend(device)  # it is a copy, whose version only a node can tell
         if event.kind is EventKind.TOUCHED:
             return None
-        self._being_read.discard(device)
+        self._being_read.pop(device, None)
         version = before.record.version if before else 0
         if self._requests.pop((device, -version), None):
             return None
@@ -147,7 +148,7 @@ class Notices:
             and before.record.reported.json == record.reported.json
         ):
             return None  # only its labels, or the time of the last contact
-        self._being_read.discard(device)
+        self._being_read.pop(device, None)
         receipt = record.receipts[-1] if record.receipts else None
         is_fresh = receipt is not None and receipt.answer == after.key_revision + 1
         request = self._requests.get((device, receipt.id)) if receipt and is_fresh else None
@@ -187,12 +188,12 @@ class Notices:
 
         was_asked: by a request of the device. Returns the last message that it has published.
         """
-        self._being_read.add(device)
+        self._being_read[device] = this_read = object()
         try:
             found = await self._client.devices._call("Get", pb.DevicesGetRequest(device=device), None)
-            is_latest = device in self._being_read
         finally:
-            self._being_read.discard(device)
+            if is_latest := self._being_read.get(device) is this_read:
+                del self._being_read[device]
         if not found.HasField("document") or not is_latest:
             return None
         document = found.document

@@ -70,12 +70,9 @@ class Requests:
         if self._last_rejected is None:
             return ""
         address, body = self._last_rejected[0], self._last_rejected[1].body
-        last = (
-            f"{address.action} of {address.device[:80]}: {body['code']} {body.get('detail', body['message'])}"
-        )
-        return (
-            f"{self._rejected} of {self._run.items} requests rejected, last {patches.printable(last[:240])}"
-        )
+        cause = body.get("detail", body["message"])
+        last = patches.printable(f"{address.action} of {address.device[:80]}: {body['code']} {cause[:160]}")
+        return f"{self._rejected} of {self._run.items} requests rejected, last {last}"
 
     def receive(self, message: Message) -> None:
         """Puts a message into the line of its device, unless a limit is reached."""

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+from unittest.mock import Mock
 
+from holdfast.devices import Devices
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeClient
+from holdfast.v1.devices_pb2 import DevicesGetResponse
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.topics import Settings
@@ -22,6 +25,27 @@ class Deltas(asyncio.Queue):
             self.put_nowait(json.loads(payload)["state"])
         (taken := asyncio.Future()).set_result(True)
         return taken
+
+
+def test_of_two_reads_at_once_the_later_one_is_sent(monkeypatch):
+    """The earlier one may have the document from before a copy, which no event would correct."""
+
+    async def scenario():
+        async with FakeClient() as client:
+            notices = Notices(client, Settings(), deltas := Deltas(), Fetches(client, Settings()))
+            answers = [asyncio.Future(), asyncio.Future()]
+            monkeypatch.setattr(Devices, "_call", Mock(side_effect=answers))
+            reads = [asyncio.create_task(notices.resend("d")) for _ in answers]
+            await asyncio.sleep(0)
+            for number, (answer, read) in enumerate(zip(answers, reads, strict=True)):
+                empty = {"json": "{}"}
+                document = {"device": "d", "delta": f'{{"a":{number}}}', "desired": empty, "reported": empty}
+                answer.set_result(DevicesGetResponse(document=document))
+                await read
+            assert (deltas.get_nowait(), deltas.empty()) == ({"a": 1}, True)
+            await notices.close()
+
+    asyncio.run(scenario())
 
 
 def test_a_watch_that_has_fallen_behind_loses_no_delta():
