@@ -194,6 +194,11 @@ def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -
             assert client.devices.update("lamp", {"wifi": {}}).changed is None
 
 
+def test_rollouts_wait_for_the_upgrade(mixed: Any) -> None:
+    """The release lacks the service, and its own answer blames the port."""
+    assert "cluster upgrade" in str(command(mixed[0], f"rollout start it a=1 --all -n {LAMPS}", 3))
+
+
 def test_credentials_that_name_a_device_wait_for_the_upgrade(mixed: Any) -> None:
     """The release would take such a token for its user's. It sees no user in such a certificate."""
     cluster, _ = mixed

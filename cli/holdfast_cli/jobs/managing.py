@@ -243,6 +243,8 @@ def _row(entry: Entry, backlog: Backlog | None) -> list[str]:
 
 
 def _progress_text(entry: Entry) -> str:
+    if entry.job.kind == rollouts.KIND and entry.phase == "done":  # also if it has aborted
+        return "see `holdfast rollout status`"
     if (progress := entry.progress) is None:
         return ""
     parts = [progress.doing if entry.phase == "running" else ""]

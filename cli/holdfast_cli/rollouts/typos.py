@@ -12,6 +12,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
 from holdfast_cli.devices import habits, showing
+from holdfast_cli.output import count_text
 
 if TYPE_CHECKING:
     from holdfast.devices import Device, Devices
@@ -59,7 +60,7 @@ def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
         values = [each for section in sections if (each := patches.at(section, path)) is not None]
         if not values:
             guess = "".join(f". Did you mean {each}?" for each in difflib.get_close_matches(name, known, 1))
-            found.append(f"{name} is on none of the {len(sample)} devices that were sampled{guess}")
+            found.append(f"{name} was not found in a sample of {count_text(len(sample), 'device')}{guess}")
         elif value is not None and _type(value) not in map(_type, values):
             others = f"the devices have {_type(values[0])}, such as {showing.cell(values[0])}"
             found.append(f"{name} gets {_type(value)}, but {others}")

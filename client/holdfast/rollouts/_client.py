@@ -18,7 +18,7 @@ from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.retry import may_pass
 from holdfast._shared.rollouts import Outcome
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, InvalidError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 
@@ -103,6 +103,8 @@ class Rollouts:
             standing=flag(standing, "standing"),
             **_canary(canary),
         )
+        # Without a cluster, this fails in the usual time. Start itself would try for minutes.
+        await self._call("List", min(self._client._timeout(timeout_s), self._client.timeout_s))
         fields = {"plan": plan, "dry_run": flag(dry_run, "dry_run"), "request_id": secrets.token_hex(8)}
         return rollout_of((await self._call("Start", timeout_s, name=name, **fields)).rollout)
 
@@ -175,14 +177,20 @@ class Rollouts:
             namespace=client.namespace, **fields
         ).SerializeToString()
         limit_s = client._timeout(timeout_s)
-        answer = await unary.call(
-            client._backend,
-            f"/holdfast.v1.Rollouts/{method}",
-            data,
-            limit_s,
-            repeated=(lambda _: data) if method in {"Start", "Change"} else None,
-            waits_s=limit_s if method == "Start" else 0,
-        )
+        try:
+            answer = await unary.call(
+                client._backend,
+                f"/holdfast.v1.Rollouts/{method}",
+                data,
+                limit_s,
+                repeated=(lambda _: data) if method in {"Start", "Change"} else None,
+                waits_s=limit_s if method == "Start" else 0,
+            )
+        except InvalidError as problem:
+            if problem.field != "method":
+                raise
+            advice = "`holdfast cluster upgrade` tells what is left to do"
+            raise invalid("cluster", f"has no rollouts before its upgrade is finished: {advice}") from None
         return getattr(pb, f"Rollouts{method}Response").FromString(answer)
 
 

@@ -14,6 +14,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import placement_pb2
 from holdfast.v1 import rollouts_pb2 as pb
 
+from holdfast_node import limits
 from holdfast_node.cache.policy import NO_MIRROR, Eviction
 from holdfast_node.devices.rollouts.methods import Methods, check_name
 from holdfast_node.devices.rollouts.records import Records
@@ -58,6 +59,8 @@ class RolloutsService:
             check_name(request.name)
         if context.feature_level < ROLLOUTS_LEVEL:
             raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+        if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
+            call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
         store = self._store(namespace, call)
         await store.read(b"\xff")  # tells whether the namespace exists, and is the primary
         if method == "start":
