@@ -186,6 +186,10 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
     """The handover needs no worker, and is safe to repeat."""
     eu, us = regions
     assert "is alive" in us.refuses("mirror promote shop")
+    with eu.client("shop") as client:
+        client.rollouts.start("defaults", {"a": 1}, standing=True)
+    assert "rollout defaults has not ended" in us.refuses("mirror promote shop --planned")
+    eu("job delete defaults --confirm defaults")
 
     def write():  # noqa: RET503 - the loop has no end
         with eu.client("shop") as client:

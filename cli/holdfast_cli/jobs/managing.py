@@ -165,9 +165,14 @@ async def check_no_rollout(options: Options, namespace: str) -> None:
     """Raises CommandError if one has not ended. It would go on in a new namespace of the same name."""
     with suppress(HoldfastError):  # a deletion must also work while the jobs cannot be read
         async with _open(options) as jobs:
-            for entry in filter(_is_live_rollout, await jobs.entries(namespace)):
-                advice = f"first run `holdfast job delete {entry.job.path} --confirm {entry.job.name}`"
-                raise CommandError(f"its rollout {entry.job.name} has not ended: {advice}", EXIT_REFUSED)
+            if job := await live_rollout(jobs, namespace):
+                advice = f"first run `holdfast job delete {job.path} --confirm {job.name}`"
+                raise CommandError(f"its rollout {job.name} has not ended: {advice}", EXIT_REFUSED)
+
+
+async def live_rollout(jobs: Jobs, namespace: str) -> Job | None:
+    """One that may still write devices."""
+    return next((each.job for each in await jobs.entries(namespace) if _is_live_rollout(each)), None)
 
 
 def _is_live_rollout(entry: Entry) -> bool:

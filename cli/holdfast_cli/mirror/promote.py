@@ -24,8 +24,10 @@ from holdfast.v1.placement_pb2 import Namespace
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
 from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
+from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.jobs.managing import live_rollout
 from holdfast_cli.mirror.sides import Clusters, Stored, connected, for_all, refusal, time_text
 from holdfast_cli.output import bytes_field, bytes_text, print_table
 
@@ -170,6 +172,12 @@ async def _check_handover(mirror: _Mirror, failure: Exception | None) -> None:
         )
     if theirs.mirror.role == Role.ROLE_SUPERSEDED and theirs.mirror.peer != settings.successor:
         raise refusal(f"the source of {mirror.name} already has the successor {theirs.mirror.peer}")
+    is_writable = theirs.mirror.role != Role.ROLE_SUPERSEDED
+    if is_writable and (job := await live_rollout(Jobs(mirror.source.client), mirror.name)):
+        raise refusal(
+            f"rollout {job.name} has not ended at the source, and no job would stop or undo it here. First"
+            f" run `holdfast rollout abort {job.name} -n {mirror.name}` or `undo` there"
+        )
 
 
 # ---- steps ----
