@@ -12,7 +12,6 @@ import click
 from holdfast._shared.documents import patches
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError
-from holdfast.rollouts._client import START_S
 from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
@@ -42,8 +41,7 @@ async def start(
     async with open_client(options, namespace) as client:
         options.note_cluster()
         await typos.warn(client.devices, patch, selection, settings["devices"])
-        limit_s = max(START_S, options.timeout_s)
-        found = await client.rollouts.start(name, patch, **selection, **settings, timeout_s=limit_s)
+        found = await client.rollouts.start(name, patch, **selection, **settings)
         if not found.total:
             note("no device matches yet")
         if found.state != "planned":

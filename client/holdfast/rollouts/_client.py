@@ -22,7 +22,8 @@ from holdfast.errors import HoldfastError, InvalidError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 
-START_S: Final = 300.0
+START_S: Final = 600.0
+"""The longest that any call may take."""
 POLL_S: Final = 0.25
 DURATION_S_MAX: Final = 30 * 86_400
 _PERCENT: Final = re.compile(r"([0-9]*\.?[0-9]+) ?%")
