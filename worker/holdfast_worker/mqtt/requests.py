@@ -70,7 +70,7 @@ class Requests:
         if self._last_rejected is None:
             return ""
         address, body = self._last_rejected[0], self._last_rejected[1].body
-        cause = body.get("detail", body["message"])
+        cause = body.get("detail") or body["message"]
         last = patches.printable(f"{address.action} of {address.device[:80]}: {body['code']} {cause[:160]}")
         return f"{self._rejected} of {self._run.items} requests rejected, last {last}"
 
