@@ -18,7 +18,7 @@ from holdfast.v1 import cache_pb2_grpc, devices_pb2, devices_pb2_grpc, placement
 
 from tests.integration.placement_calls import Placement
 from tests.integration.prefix_client import PrefixClient
-from tests.integration.process_cluster import ProcessCluster, eventually, verified
+from tests.integration.process_cluster import eventually, verified
 from tests.integration.secured_cluster import all_connected, command
 from tests.release import released, stored_services
 from tests.release.stored_cluster import WITHIN_S, lead_all, secured
@@ -178,20 +178,6 @@ def test_no_node_ignores_a_condition(mixed: Any, monkeypatch: pytest.MonkeyPatch
     with cluster.nodes[OLD].channel() as channel:
         request = devices_pb2.DevicesFindRequest(namespace=LAMPS)
         assert refusal(caller(channel, {}), "Devices.Find", request, ADMIN) is grpc.StatusCode.UNIMPLEMENTED
-
-
-def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -> None:
-    """No node of today is there to refuse it."""
-    released.require(RELEASE)
-    environment = released.environment(RELEASE, tmp_path / "released")
-    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
-        cluster.start(init=True)
-        command(cluster, "namespace create fleet --noevict")
-        with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=WITHIN_S) as client:
-            for option in ({"if_version": 7}, {"resend": True}, {"replace": ["desired/wifi"]}):
-                with pytest.raises(holdfast.InvalidError, match="needs feature level 4"):
-                    client.devices.update("lamp", {"wifi": {}}, **option)
-            assert client.devices.update("lamp", {"wifi": {}}).changed is None
 
 
 def test_rollouts_wait_for_the_upgrade(mixed: Any) -> None:

@@ -1,0 +1,34 @@
+"""Today's SDK and command line, when the cluster has only a node of a release."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import holdfast
+import pytest
+
+from tests.integration.process_cluster import ProcessCluster
+from tests.integration.secured_cluster import command
+from tests.release import released
+from tests.release.stored_cluster import WITHIN_S
+
+RELEASE = "b4bf8ea"
+
+pytestmark = pytest.mark.slow
+
+
+def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -> None:
+    """No node of today is there to refuse it."""
+    released.require(RELEASE)
+    environment = released.environment(RELEASE, tmp_path / "released")
+    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
+        cluster.start(init=True)
+        command(cluster, "namespace create fleet --noevict")
+        with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=WITHIN_S) as client:
+            for option in ({"if_version": 7}, {"resend": True}, {"replace": ["desired/wifi"]}):
+                with pytest.raises(holdfast.InvalidError, match="needs feature level 4"):
+                    client.devices.update("lamp", {"wifi": {}}, **option)
+            assert client.devices.update("lamp", {"wifi": {}}).changed is None
+        assert command(cluster, "device set lamp mode=eco -n fleet")["changed"] is None
+        assert command(cluster, "device list --count -n fleet") == {"count": 1}
