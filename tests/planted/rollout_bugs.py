@@ -27,7 +27,7 @@ _IN_ANY_RUN = (
         _DESIGN,
         "A worker is killed during the canary.",
         (
-            Edit(_JOB, "self._count_at = 0.0", "self._count_at = self._state.given = 0"),
+            Edit(_JOB, "await self._spread()", "state.given = 0; await self._spread()"),
             Edit(_STAGES, "max(state.given, tally.have_it)", "max(state.given, 0)"),
         ),
     ),
