@@ -38,6 +38,7 @@ from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
 from holdfast_node.cache.op import INT64_MAX, Op
 from holdfast_node.cache.sessions import is_below_mark
+from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
@@ -432,13 +433,15 @@ class Gateway:
         shard = self._context.routing.group(request.entry.group)
         request.tried += (batch.address,)
         has_hint = self._follow(request, failure)
+        # A new shard takes the cluster's level with its first entries, and so does each after an upgrade.
+        is_early = failure.field == retry.EARLY and self._context.feature_level >= QUEUES_LEVEL
         decision = attempts.failed(
             failure,
             now=self._context.now(),
             jitter=random.random(),
             has_hint=has_hint,
             has_untried=has_hint or bool(self._untried(request, shard)),
-            is_merging=bool(failure.shards) or (shard is not None and shard.moved is not None),
+            is_changing=is_early or bool(failure.shards) or (shard is not None and shard.moved is not None),
         )
         # A node of release 0.1.0 has forwarded the call. It follows redirects itself, but waits for nothing.
         is_reshape = failure.shards or (failure.reason is Reason.NOT_LEADER and not failure.leader)

@@ -30,6 +30,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.consensus.proposals import Applied
@@ -197,7 +198,7 @@ class Writes:
             level := write.level_needed()
         ):
             message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"
-            early = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
+            early = error(Reason.BUSY, message, field=EARLY, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
         elif self._queue and self._queue[0].is_held and self._has_reserve(write):
             self._append(write)

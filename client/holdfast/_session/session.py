@@ -337,7 +337,7 @@ class Session:
             has_hint=has_hint,
             has_untried=shard is not None and self.router.has_untried(shard, now, call.tried),
             is_new_group=shard is not None and self.router.is_new_group(shard, now),
-            is_merging=failure.reason is Reason.BUSY and bool(failure.shards),
+            is_changing=failure.reason is Reason.BUSY and bool(failure.shards),
             node_is_behind=node_is_behind,
         )
 

@@ -55,7 +55,7 @@ async def call_any(
             jitter=random.random(),
             has_hint=bool(hint),
             has_untried=has_untried,
-            is_merging=failure.reason is Reason.BUSY and bool(failure.shards),
+            is_changing=failure.reason is Reason.BUSY and bool(failure.shards),
         )
         if isinstance(decision, retry.GiveUp):
             break

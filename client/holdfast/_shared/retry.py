@@ -70,6 +70,8 @@ MIRROR = "mirror"
 """The field of a LAGGING that no other replica would cure: the cluster is behind another one."""
 UNSTORED: Final = "cached"
 """The `field` of a refusal for `is_unstored`."""
+EARLY: Final = "feature_level"
+"""The `field` of a BUSY for a write that needs a higher feature level than its shard has."""
 NOT_YET: Final = "not yet: "
 """Begins the reason for a change that its consumer only puts off. Whoever waits for it goes on waiting."""
 
@@ -94,7 +96,7 @@ class FailedAttempt(NamedTuple):
         redirects: hints followed in a row, including this one.
         is_new_group: the group was discovered a moment ago. Some replicas may not be ready, and not all may
             know the leader.
-        is_merging: BUSY because the shard may be about to merge, not because of load.
+        is_changing: BUSY because the shard is about to merge or to raise its feature level, not for load.
         is_of_limit: BUSY by a limit of the namespace. The node paces such retries, so they cost no budget.
         node_is_behind: CROSS_SHARD or WRONG_SHARD from a node that knows only an earlier group than the
             client.
@@ -110,7 +112,7 @@ class FailedAttempt(NamedTuple):
     has_untried: bool = False
     redirects: int = 0
     is_new_group: bool = False
-    is_merging: bool = False
+    is_changing: bool = False
     node_is_behind: bool = False
     in_first_round: bool = False
     silent_ms: float = 0.0
@@ -266,7 +268,7 @@ def decide(
     if _patience_is_over(failure, elapsed_ms, policy):
         return GiveUp()
     decision = _by_reason(failure, attempt, jitter, budget, policy)
-    if failure.reason is Reason.BUSY and failure.is_write and not failure.is_merging:
+    if failure.reason is Reason.BUSY and failure.is_write and not failure.is_changing:
         remaining_ms = (1 - BUSY_MARGIN) * remaining_ms - BUSY_MARGIN * elapsed_ms
     if not isinstance(decision, GiveUp) and decision.after_ms >= remaining_ms:
         return GiveUp()
@@ -314,7 +316,7 @@ def _by_reason(  # noqa: C901 - one case for each reason
             decision = RetryOtherNode(wait)
         case Reason.UNKNOWN_NAMESPACE if attempt <= NAMESPACE_ATTEMPTS:
             decision = RetryWithNewMap(wait)
-        case Reason.BUSY if failure.is_merging:
+        case Reason.BUSY if failure.is_changing:
             decision = RetrySameNode(asked_for or wait)
         case Reason.BUSY if policy.waits_out_busy and (
             budget is None or failure.is_of_limit or budget.spend()
@@ -359,7 +361,7 @@ class Attempts:
     def failed(self, failure: HoldfastError, now: float, jitter: float, **facts: bool) -> Decision:
         """Records a failed attempt and decides what follows.
 
-        facts: has_hint, has_untried, is_new_group, is_merging and node_is_behind of `FailedAttempt`.
+        facts: has_hint, has_untried, is_new_group, is_changing and node_is_behind of `FailedAttempt`.
         """
         before = self._telling
         self.note(failure)

@@ -170,7 +170,7 @@ def test_a_later_group_is_followed_without_pause():
 def test_the_pause_of_a_merge_costs_no_budget():
     """BUSY because of a merge is no overload. The pause is hardly longer than the node asks for."""
     decision = judge(
-        Reason.BUSY, attempt=20, budget=RetryBudget(capacity=0), is_merging=True, retry_after_ms=20
+        Reason.BUSY, attempt=20, budget=RetryBudget(capacity=0), is_changing=True, retry_after_ms=20
     )
 
     assert isinstance(decision, RetrySameNode)
@@ -230,7 +230,7 @@ def test_a_node_that_forwards_hands_overload_to_its_caller():
     """It still waits for a merge."""
     policy, busy = Policy(waits_out_busy=False), error(Reason.BUSY, "full")
     assert GiveUp() == attempts_of(policy).failed(busy, 0.0, 0.0, has_untried=True)
-    assert GiveUp() != attempts_of(policy).failed(busy, 0.0, 0.0, is_merging=True)
+    assert GiveUp() != attempts_of(policy).failed(busy, 0.0, 0.0, is_changing=True)
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from holdfast._shared.link.group_clocks import GroupClocks
+from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
@@ -88,13 +89,20 @@ class Peers:
 
 
 def ask(
-    peers: Peers, request: Any, entry: Shard, *, connected: set[int] | None = None, timeout_s: float = 30.0
+    peers: Peers,
+    request: Any,
+    entry: Shard,
+    *,
+    connected: set[int] | None = None,
+    timeout_s: float = 30.0,
+    feature_level: int = 0,
 ) -> int:
     """Asks a node without replicas, and returns the node that answered. Afterwards nothing is in flight."""
 
     async def main() -> int:
         node = peers.serve(entry)
         node.context.is_connected = (connected or {2, 3, 4}).__contains__
+        node.context.feature_level = feature_level
         try:
             return (await node.ask(request, node.call(timeout_s))).answers.node
         finally:
@@ -194,6 +202,15 @@ def test_a_busy_shard_is_the_callers_to_wait_for() -> None:
         ask(peers, PUT, shard(9, 2, 3, leader=2))
 
     assert (caught.value.retry_after_ms, peers.asked) == (9, ["node:2"])
+
+
+def test_a_write_waits_until_a_new_shard_has_the_clusters_feature_level() -> None:
+    """Otherwise the first call for a device in a new namespace could fail."""
+    early = error(Reason.BUSY, "m", field=EARLY, retry_after_ms=9)
+
+    assert ask(Peers({2: [early, DONE]}), PUT, shard(9, 2), feature_level=4) == 2
+    with pytest.raises(HoldfastError, match="BUSY"):
+        ask(Peers({2: [early, DONE]}), PUT, shard(9, 2), feature_level=3)
 
 
 def test_a_shard_that_has_moved_is_followed() -> None:
