@@ -55,7 +55,7 @@ def main() -> bool:
     for name in sys.argv[1:] or EDITS:
         with tempfile.TemporaryDirectory() as folder:
             rules = broken_rules(name, Path(folder, "run"))
-        print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201
+        print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201 - it is a command
         missed |= not rules
     return missed
 

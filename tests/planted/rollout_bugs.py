@@ -123,7 +123,7 @@ def main() -> bool:
     missed = False
     for name in sys.argv[1:] or [bug.name for bug in _IN_ANY_RUN]:
         rules = broken_rules(name)
-        print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201
+        print(f"{name}: {', '.join(sorted(rules)) or 'NOT FOUND'}", flush=True)  # noqa: T201 - it is a command
         missed |= not rules
     return missed
 

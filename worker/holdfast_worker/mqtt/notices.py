@@ -72,8 +72,7 @@ class Notices:
 
     async def until_watching(self) -> None:
         """Returns when each shard has accepted the watch."""
-        # A watch has no event for that.
-        while not (self._watch.parts and all(part.point for part in self._watch.parts)):  # noqa: ASYNC110
+        while not (self._watch.parts and all(part.point for part in self._watch.parts)):  # noqa: ASYNC110 - a watch has no event for that
             await asyncio.sleep(POLL_S)
 
     # ---- changes ----

@@ -24,7 +24,7 @@ _NUMBERS: Final = {  # default, lowest, highest
 def complete(plan: pb.RolloutPlan) -> None:
     """Fills in the defaults. Raises INVALID."""
     for name, (default, lowest, highest) in _NUMBERS.items():
-        if not plan.HasField(name):  # type: ignore[arg-type]
+        if not plan.HasField(name):  # type: ignore[arg-type]  # the stub wants a literal
             setattr(plan, name, default)
         if not lowest <= (given := getattr(plan, name)) <= highest:
             raise invalid(name, f"must be from {lowest:.12g} to {highest:.12g}, not {given:.12g}")

@@ -45,11 +45,11 @@ _OF_SHADOWS: Final = frozenset(
     ("state", "metadata", "version", "timestamp", "clientToken", "hasDelta", "delta", "previous", "current")
 ).union(_NAMES, _SECTIONS, ("shadow", "payload", "shadowName", "topic", "attributes", "thingId", "thingArn"))
 _OF_REGISTRY: Final = frozenset(
-    "thingName thingId thingArn thingTypeName thingGroupNames billingGroupName defaultClientId"  # noqa: SIM905
+    "thingName thingId thingArn thingTypeName thingGroupNames billingGroupName defaultClientId"  # noqa: SIM905 - a list would take a line for each
     " attributes connectivity deviceDefender shadow version".split()
 )
 _OF_TWINS: Final = frozenset(
-    "deviceId id moduleId tags properties desired reported version etag eTag twinETag deviceEtag status"  # noqa: SIM905
+    "deviceId id moduleId tags properties desired reported version etag eTag twinETag deviceEtag status"  # noqa: SIM905 - a list would take a line for each
     " statusReason statusUpdateTime connectionState lastActivityTime cloudToDeviceMessageCount importMode"
     " authenticationType".split()
 )
@@ -57,7 +57,7 @@ _OF_THINGS: Final = frozenset(
     ("thingId", "attributes", "features", "_revision", "_modified", "_created", "_namespace")
 )
 _OF_OURS: Final = frozenset(
-    "device desired reported labels version times stamps delta revisions created_ms heard_ms point".split()  # noqa: SIM905
+    "device desired reported labels version times stamps delta revisions created_ms heard_ms point".split()  # noqa: SIM905 - a list would take a line for each
 )
 
 
