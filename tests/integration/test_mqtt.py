@@ -281,6 +281,7 @@ def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
         assert devices.get("switch").desired == {"on": True}
         assert switch.ask("delete", {"clientToken": "d"})["version"] == 3
         assert devices.get("switch") is None
+        assert devices.update("switch", {"on": True}).version == 4
         devices.update("switch/net", {"mtu": 1400})
         assert switch.next("name/net/update/delta")["state"] == {"mtu": 1400}
         switch.ask("name/net/update", {"state": {"reported": {"mtu": 1400}}, "clientToken": "n"})

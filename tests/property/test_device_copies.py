@@ -7,6 +7,7 @@ import random
 import pytest
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.home import home_of
+from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast._shared.revised import ending_with
 from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2 as cache
@@ -126,6 +127,7 @@ def test_a_copy_without_a_seal_is_noticed_by_revisions_that_its_key_has_not_reac
 def test_versions_rise_whichever_bytes_come_back(seed):
     """Also the same ones again, and those from before a leap. The document may be imported or deleted."""
     rng, place = random.Random(seed), Place(drawn=1)
+    place.keys[DELETED_PREFIX] = b"", 1  # as a bridge does
     seen = place.call("Import", document={"version": rng.choice([1, 1 << 22])}).version
     saved = [place.get()]
     place.now_ms += rng.choice([0, 3600_000, 10 * 365 * 86400_000])

@@ -365,8 +365,8 @@ class DeviceDocument(_message.Message):
     heard_ms: _builtins.int
     """Its last Sync or report, up to 30 s early. 0: never."""
     version: _builtins.int
-    """Rises by 1 with each call that changes a section or sends a field again. It starts at 1, or above that of a document
-    that was deleted in the last 48 hours. It leaps after a restore, a recovery, a promotion or a copy; a listing shows
+    """Rises by 1 with each call that changes a section or sends a field again. It starts at 1. With an MQTT bridge, it
+    goes on for 48 hours after a deletion. It leaps after a restore, a recovery, a promotion or a copy; a listing shows
     a rising one until the next call for the device. 0: the cluster is below feature level 4.
     """
     unfetched: _builtins.bool

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from typing import Final
 
+from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.destinations import Broker
@@ -24,6 +25,7 @@ RESEND_AFTER_S: Final = (3.0, 7.0, 20.0, 60.0)
 them ask what they have missed.
 """
 REPORT_S: Final = 0.5
+WRITE_AGAIN_S: Final = 10.0
 
 
 async def work(run: Run) -> None:
@@ -74,6 +76,7 @@ class _Bridge:
 
     async def _start(self) -> None:
         run, connection, prefix = self._run, self._connection, self._settings.prefix
+        self._tasks.create_task(self._keep_versions())
         await connection.open(self._settings.filters(), LOG_TOPIC, self._receive)
         self._tasks.create_task(connection.keep())
         # Mosquitto accepts any subscription, and then withholds what the user may not read.
@@ -87,6 +90,14 @@ class _Bridge:
         self._tasks.create_task(self._notices.fill_gaps(RESEND_AFTER_S if was_lost else ()))
         self._tasks.create_task(self._fetches.run(self._notices.resend))
         await run.save({"broker": "connected"})
+
+    async def _keep_versions(self) -> None:
+        """Lets versions go on after a deletion, because firmware drops a delta with a lower one."""
+        while True:
+            with contextlib.suppress(HoldfastError):  # a mirror or a full namespace is served meanwhile
+                await self._run.client.put(DELETED_PREFIX, b"")
+                return
+            await asyncio.sleep(WRITE_AGAIN_S)
 
     async def _keep_reporting(self) -> None:
         while True:

@@ -17,7 +17,11 @@ from holdfast.v1 import cache_pb2 as cache
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
 DELETED_PREFIX: Final = b"\xffdeleted/"
-"""Followed by a device's name: the key that keeps the last version of its deleted document."""
+"""Followed by a device's name: the key that keeps the last version of its deleted document.
+
+Such keys are written only if the key without a name exists, which an MQTT bridge writes. Programs that watch
+other namespaces expect no key but SCHEMA_KEY beside the names of devices.
+"""
 DELETED_MS: Final = 48 * 3600_000
 """As at AWS."""
 FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
@@ -97,6 +101,8 @@ async def unless_changed(store: Store, document: Document, operation: cache.Oper
 
 async def keep_version(store: Store, document: Document) -> None:
     """Call it before the document is deleted. A full namespace keeps none, as deleting must make room."""
+    if not (await store.read(DELETED_PREFIX))[1]:
+        return
     put = cache.Put(value=b"%d" % document.version, ttl_ms=DELETED_MS)
     try:
         await store.ask(cache.Operation(key=DELETED_PREFIX + document.device.encode(), put=put))

@@ -2,6 +2,7 @@
 
 import holdfast
 import pytest
+from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.testing import FakeBlockingClient
 from holdfast.v1 import devices_pb2 as pb
 
@@ -35,9 +36,17 @@ def test_a_version_rises_with_changes_and_not_with_contact(client):
     assert call(client, "Delete", if_version=2).version == 2
 
 
-def test_a_version_goes_on_for_two_days_after_a_deletion(client):
+def test_a_deletion_leaves_no_key_in_a_namespace_without_a_bridge(client):
+    """Programs that watch or scan it take each key for the name of a device."""
+    client.devices.update("d", {"a": 1})
+    client.devices.delete("d")
+    assert [*client.scan()] == []
+
+
+def test_with_a_bridge_a_version_goes_on_for_two_days_after_a_deletion(client):
     """Whichever call creates the next document. An import of the deleted one keeps its version."""
     devices = client.devices
+    client.put(DELETED_PREFIX, b"")
     assert imported(client, "{}", 40)[1] == 40
     for version, create in (
         (40, lambda: imported(client, "{}", 40)),
