@@ -16,6 +16,7 @@ from pathlib import Path
 import grpc
 import holdfast
 import pytest
+from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 
@@ -185,7 +186,7 @@ def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, device
 
 
 def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
-    """The shard has sealed the document with its revision. The version also outlasts a deletion."""
+    """The shard has sealed the document with its revision. With a bridge, the version outlasts a deletion."""
     devices.update("put back", {"a": 1})
     point = devices.sync("put back").point
     assert not devices.sync("put back", point)
@@ -193,6 +194,7 @@ def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
         saved = client.get("put back").value
         assert devices.update("put back", {"a": 2}, if_version=1).version == 2
         client.put("put back", saved)
+        client.put(DELETED_PREFIX, b"")  # as a bridge does
     found = devices.sync("put back", point)
     assert (found.full, found.patch, found.version > 2) == (True, {"a": 1}, True)
     assert devices.delete("put back")

@@ -127,7 +127,9 @@ def test_a_bad_request_is_rejected_and_changes_nothing(broker, devices, action, 
     """The answer has AWS's code, and the token."""
     devices.update("bad", {"a": 1}, reported={"a": 1})
     with Device(broker, "bad") as device:
-        answer = device.ask(action, payload)
+        device.send(action, payload)
+        # The `accepted` of the update above has no token, and may still be under way.
+        answer = device.next(f"{action}/accepted", f"{action}/rejected", where=lambda it: "clientToken" in it)
     assert (answer["code"], answer["clientToken"], devices.get("bad").version) == (code, "t", 1)
 
 
@@ -272,7 +274,7 @@ def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
         cluster.run("job resume mqtt")
         assert switch.next("update/delta")["state"] == {"on": True, "level": 1}
         devices.set_schema({"properties": {"limited": {"maximum": 1}}})
-        assert switch.ask("update", {"state": {"desired": {"limited": 2}}})["code"] == 400
+        assert switch.ask("update", {"state": {"desired": {"limited": 2}}, "clientToken": "l"})["code"] == 400
         clearing = {"state": {"desired": None, "reported": {"on": False}}, "clientToken": "c"}
         assert switch.ask("update", clearing)["state"] == clearing["state"]
         assert switch.ask("get")["state"] == {"reported": {"on": False}}
