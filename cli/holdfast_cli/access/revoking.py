@@ -10,7 +10,7 @@ from holdfast_cli.commands import Options, note
 
 
 def key_of(device: str) -> str:
-    """What stands for the device among the revoked keys."""
+    """Returns the device's entry in the list of revoked keys."""
     if problem := name_problem(device):
         raise click.UsageError(problem)
     return revocation_key(device)
@@ -26,5 +26,5 @@ def revoke_device(options: Options, device: str) -> None:
 
 
 def revocation_name(text: str) -> str:
-    """As much of the text as a revocation can store."""
+    """Cuts the text to the length that a revocation can store."""
     return "".join(filter(str.isprintable, text)).encode()[:128].decode(errors="ignore")

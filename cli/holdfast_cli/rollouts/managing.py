@@ -122,7 +122,7 @@ async def _lacks_worker(client: Client, found: Rollout) -> bool:
 
 
 async def _taken(client: Client, name: str) -> Rollout:
-    """The rollout once a worker runs it, or with the reason why none does."""
+    """Waits for a worker to take the rollout. If none does, the result has the reason."""
     for _ in range(int(WORKER_S / POLL_S)):
         if not await _lacks_worker(client, found := await client.rollouts.get(name)):
             break
@@ -131,7 +131,7 @@ async def _taken(client: Client, name: str) -> Rollout:
 
 
 async def _settled(client: Client, name: str) -> Rollout:
-    """The rollout once it has ended or stands. It outlasts short outages, and notes the progress."""
+    """Prints progress until the rollout has ended or is standing. Short outages do not end the wait."""
     clock = asyncio.get_running_loop().time
     worked_at, noted_at, noted = clock(), clock(), ""
     while True:

@@ -97,7 +97,7 @@ def _stage_text(found: Rollout) -> str:
 
 
 def _selection_text(chosen: dict[str, Any]) -> str:
-    """As the options of `device list`."""
+    """Formats the selection as options of `device list`."""
     words = ["--prefix", chosen["prefix"]] if chosen["prefix"] else []
     for name, value in sorted(chosen["labels"].items()):
         words += ["--label", f"{name}={value}"]
@@ -109,7 +109,7 @@ def _selection_text(chosen: dict[str, Any]) -> str:
 
 
 def _rules_text(plan: dict[str, Any]) -> str:
-    """As the options of `rollout start`."""
+    """Formats the rules as options of `rollout start`."""
     canary = plan.get("canary_devices") or f"{plan['canary_percent']:g}%"
     words = [
         f"--canary {canary} --growth {plan['growth']:g} --rate {plan['rate']:.12g}",
@@ -121,7 +121,7 @@ def _rules_text(plan: dict[str, Any]) -> str:
 
 
 def _span(ms: int) -> str:
-    """Exact, in the largest unit that allows it."""
+    """Formats a duration in the largest unit that needs no rounding."""
     for unit, length in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000)):
         if ms and ms % length == 0:
             return f"{ms // length}{unit}"

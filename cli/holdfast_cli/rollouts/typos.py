@@ -1,4 +1,4 @@
-"""Warns of what is legal in a new rollout, but does not fit the devices: a field, a type, a condition."""
+"""Warns of likely typos in a new rollout: an unknown field, a wrong type, or a doubtful condition."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def _sample(devices: Devices, selection: dict[str, Any], names: list[str] 
 
 
 def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
-    """For the fields that no device of the sample has, or none with this type."""
+    """Returns a warning for each field that the sampled devices lack, or have with another type."""
     sections = [dict(section) for device in sample for section in (device.desired, device.reported)]
     known = {habits.quoted(path) for section in sections for path in patches.fields(section)}
     found = []
